@@ -12,7 +12,7 @@
 //!   which may still be running, would be assigned channels and would fence out its own coordinator. Other leases are
 //!   kept.
 //! - Events are deleted and their ids skip ahead, so that subscribers detect the gap.
-//! - The first entry skips all of these further, by the time since the backup, to get past earlier restores of it.
+//! - The first entry skips all of these further, to a time-based value, to get past earlier restores.
 //! - Pchannels are unassigned until the end of a quarantine, which outlasts the old streaming nodes. Their terms resume
 //!   from a time-based value, beyond any that the old cluster or an earlier restore assigned.
 //! - No files are deleted until an operator resumes garbage collection, because the object store may have files that
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_second_restore_of_an_early_backup_is_quarantined_and_compacts_the_revisions_of_the_first() {
-        let restored_at = |at_ms| {
+        let restored_at = |backup_ms, at_ms| {
             let tables = MemTables::default();
             let mut txn = Txn::new(&tables);
             let raise = roost_raft::system::SystemCommand::RaiseApplyVersion { version: Roost::APPLY_VERSION };
@@ -241,14 +241,21 @@ mod tests {
                 Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap();
                 keyspace::revisions(txn).unwrap()
             };
-            set_prefix(&mut txn, 5000);
+            set_prefix(&mut txn, backup_ms);
             rewrite_state(&mut txn).unwrap();
             assert!(quarantine::duration(&txn).unwrap().is_some());
             let first = set_prefix(&mut txn, at_ms);
             assert_eq!(set_prefix(&mut txn, at_ms + 1000).compacted, first.compacted);
-            first
+            let counter = keyspace::get(&txn, b"by-dev/meta/session/id").unwrap().unwrap();
+            [first.compacted, worker::parse_counter(&counter.value).unwrap()]
         };
-        assert!(restored_at(10_000).current + 1_000_000 < restored_at(20_000).compacted);
+        let first = restored_at(5000, 100_000);
+        // The same backup, a newer one, and one from a clock that was ahead.
+        for backup_ms in [5000, 90_000, 900_000] {
+            let second = restored_at(backup_ms, 110_000);
+            assert!(first[0] + 1_000_000 < second[0], "revisions: {first:?}, {second:?}");
+            assert!(first[1] + 1_000_000 < second[1], "server ids: {first:?}, {second:?}");
+        }
     }
 
     #[test]

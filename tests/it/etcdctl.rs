@@ -168,7 +168,8 @@ async fn members_maintenance_and_restoring_a_snapshot() {
     restored.ready().await;
     let single = Etcdctl { endpoints: vec![restored.addrs(1).client] };
     EtcdClient::new(&restored.addrs(1).client).wait_ready().await;
-    let keys = single.lines(&["get", "", "--prefix", "--print-value-only"]).await;
+    // The restore adds keys below `roost/`.
+    let keys = single.lines(&["get", "kept/", "roost/", "--print-value-only"]).await;
     assert_eq!(keys, vec!["value"; 20]);
     let old = all.json(&["get", "later"]).await["header"]["revision"].as_i64().unwrap();
     assert_eq!(single.lines(&["put", "new", "x"]).await, ["OK"]);

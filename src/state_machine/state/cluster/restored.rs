@@ -7,25 +7,45 @@ use std::sync::Arc;
 use roost_machine::kv::Txn;
 
 use super::{journal, worker};
+use crate::pb::etcd::api::PutRequest;
 use crate::state::engine::event::KeysChanged;
-use crate::state::engine::tables::CLOCK;
+use crate::state::engine::tables::{CLOCK, JOURNAL_HEAD, WORKER_META};
 use crate::state::{Event, keyspace};
 
 /// More than any cluster uses, so a later restore begins above all that an earlier one has reached.
 const REVISIONS_PER_MS: u64 = 1000;
-/// 139 years. Whatever the clock says, revisions stay below 2^53, where JSON's numbers are exact.
-const AGE_MS_MAX: u64 = 1 << 42;
+/// The year 2109. Whatever the clock says, revisions stay below 2^53, where JSON's numbers are exact.
+const TIME_MS_MAX: u64 = 1 << 42;
+/// As many as a restore skips before its first entry.
+const MARGIN: u64 = 1_000_000_000;
 
-/// Skips the numbers that the time since the backup stands for. Must run before the entry advances the clock.
+/// Skips to a floor that follows from the time, whichever backup was restored. A backup from soon after another restore
+/// is above that floor, so the time since the backup is skipped at least. Must run before the entry advances the clock.
 pub(crate) fn skip_time_since_backup(txn: &mut Txn<'_>, events: &mut Vec<Event>, at_ms: u64) -> io::Result<()> {
     // Every entry leaves a time for the next sweep, and only a restore resets it.
     let Some(clock) = CLOCK.get(txn, &())?.filter(|clock| clock.next_sweep_ms == 0) else { return Ok(()) };
-    let margin = at_ms.saturating_sub(clock.now_ms).min(AGE_MS_MAX) * REVISIONS_PER_MS;
-    worker::skip_revisions(txn, margin)?;
-    journal::skip_ids(txn, margin)?;
-    keyspace::skip_revisions(txn, margin.cast_signed())?;
+    let at_ms = at_ms.min(TIME_MS_MAX);
+    let floor = at_ms * REVISIONS_PER_MS + MARGIN;
+    let since_backup = at_ms.saturating_sub(clock.now_ms) * REVISIONS_PER_MS;
+    let margin = |current: u64| floor.saturating_sub(current).max(since_backup);
+    if let Some(meta) = WORKER_META.get(txn, &())? {
+        worker::skip_revisions(txn, margin(meta.revision))?;
+        raise_server_ids(txn, worker::counter_key(&meta.session_prefix), floor.cast_signed())?;
+    }
+    let last_event = JOURNAL_HEAD.get(txn, &())?.map_or(0, |head| head.last);
+    journal::skip_ids(txn, margin(last_event))?;
+    let current = keyspace::revisions(txn)?.current;
+    keyspace::skip_revisions(txn, margin(current.unsigned_abs()).cast_signed())?;
     // Watchers that are already connected must find out that their history is compacted.
     let revision = keyspace::revisions(txn)?.current;
     events.push(Event::KeysChanged(Arc::new(KeysChanged { revision, events: None })));
     Ok(())
+}
+
+/// The counter is missing if the backup is older than the first node.
+fn raise_server_ids(txn: &mut Txn<'_>, counter: Vec<u8>, floor: i64) -> io::Result<()> {
+    let stored = keyspace::current_row(txn, &counter)?.and_then(|row| worker::parse_counter(&row.value));
+    let next = stored.unwrap_or(0).max(floor);
+    let put = PutRequest { key: counter, value: next.to_string().into_bytes(), ..PutRequest::default() };
+    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put]).map_err(io::Error::other)
 }

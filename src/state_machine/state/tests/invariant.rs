@@ -84,7 +84,7 @@ fn a_broken_step_around_the_command_does_not_reject_all_commands() {
     let mut world = World::default();
     world.run(alloc(1));
     edit(&mut world, |txn| {
-        CLOCK.put(txn, &(), &store::Clock { now_ms: START_MS, retired: 1, ..Default::default() });
+        CLOCK.put(txn, &(), &store::Clock { now_ms: START_MS, next_sweep_ms: 1, retired: 1, ..Default::default() });
         txn.put(Space::STATE, JOURNAL_HEAD.key(&()), [0xff]);
     });
     let (replies, _) = apply(&mut world, vec![(None, extend(START_MS + 9)), (Some(request(1)), alloc(1))]);

@@ -247,7 +247,7 @@ rules! {
         records_import_kinds,
         /// All nodes add a token to a permitted import of binlogs, and accept it.
         binlog_imports_have_tokens,
-        /// A restored cluster's first entry skips the revisions that the time since the backup stands for.
+        /// A restored cluster's first entry skips to revisions that follow from its time.
         revisions_skip_time_since_backup,
         /// A restore begins a quarantine also if the backup is older than the first pchannel.
         quarantines_early_backups,
