@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from local_cluster import CALL_SECONDS, NODES, LocalCluster
 from pymilvus import CollectionSchema, DataType, MilvusClient
+from waiting import wait_for
 
 INVALID = 1100
 Refused = Callable[[int, Callable[[], object]], str]
@@ -88,6 +89,8 @@ def test_a_collection_returns_only_when_the_streaming_nodes_have_its_file(
     client.add_file_resource(name, words)
     client.create_collection(name, schema=schema_reading(name), timeout=CALL_SECONDS)
     client.drop_collection(name)
+    # A channel that moves during the drop leaves it incomplete.
+    wait_for(lambda: all(row["state"] != "flushing" for row in ctl("collection", "dropped")["collections"]))
     Path(words).unlink()
     cluster.replace_simulated(3, "3.0.0")
     cluster.command("ctl", "--yes", "collection", "undrop", name, check=False)
