@@ -28,3 +28,24 @@ pub fn point(name: &str) {
 #[cfg(not(feature = "failpoints"))]
 #[inline(always)]
 pub fn point(_name: &str) {}
+
+/// Precedes each read of a view. With `ROOST_FAILPOINTS=reads` it makes an empty read of a file, which a test's
+/// preloaded library can fail. Otherwise no read of a small state would ever leave the memory.
+#[cfg(feature = "failpoints")]
+pub(crate) fn read() -> std::io::Result<()> {
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
+    use std::sync::LazyLock;
+
+    static FILE: LazyLock<Option<File>> = LazyLock::new(|| {
+        std::env::var("ROOST_FAILPOINTS").ok().filter(|spec| spec == "reads")?;
+        File::open("/dev/null").ok()
+    });
+    FILE.as_ref().map_or(Ok(()), |file| file.read_at(&mut [], 0).map(drop))
+}
+
+#[cfg(not(feature = "failpoints"))]
+#[inline(always)]
+pub(crate) fn read() -> std::io::Result<()> {
+    Ok(())
+}

@@ -43,6 +43,8 @@ struct control {
     int64_t power_fails_at;
     /* Unless it is 0, no disk seems to have more free bytes. */
     int64_t free_bytes;
+    /* Of a million empty reads, this many fail. raft/src/failpoint.rs makes one before each read of the tables. */
+    int64_t failed_reads_ppm;
 };
 
 static volatile struct control *control;
@@ -183,6 +185,11 @@ static int is_mark(int fd) {
 
 ssize_t pread(int fd, void *data, size_t length, off_t offset) {
     if (!real_syscall) find_real();
+    if (!length) {
+        if (!control || !control->failed_reads_ppm || rand() % 1000000 >= control->failed_reads_ppm) return 0;
+        errno = EMFILE;
+        return -1;
+    }
     wait_for_disk();
     int is_bad_mark = control && control->mark_is_unreadable && is_mark(fd);
     if (is_bad_mark || (control && (control->disk_is_unreadable || control->spoiled_reads == 1))) {

@@ -28,6 +28,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use roost_test_support as support;
+use tokio::runtime::Builder;
 
 use search::Search;
 use site::Programs;
@@ -67,8 +68,13 @@ struct Options {
     shim: Option<PathBuf>,
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<ExitCode> {
+fn main() -> Result<ExitCode> {
+    // In real time, the proxies between the nodes must not wait for the checks.
+    let mut runtime = if site::is_simulated() { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    runtime.enable_all().build()?.block_on(execute())
+}
+
+async fn execute() -> Result<ExitCode> {
     let options = Options::parse();
     let tools = tempfile::tempdir()?;
     let programs = Programs {

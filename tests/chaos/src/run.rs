@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::checks::Checks;
 use crate::history::{Answer, Event, Fact, History, Time};
@@ -37,6 +37,8 @@ pub struct Outcome {
     pub reached: BTreeSet<String>,
     /// How often each goal was reached, and how many answers were checked.
     pub done: BTreeMap<String, u64>,
+    /// The goals that users still wanted at the end, although the checks did not expect them.
+    pub unfinished: BTreeSet<String>,
     pub trace: Option<String>,
 }
 
@@ -86,6 +88,10 @@ impl Judge {
         }
     }
 
+    fn note_unfinished(&mut self) {
+        self.outcome.unfinished.extend(self.wanted.values().map(|what| (*what).to_owned()));
+    }
+
     fn fail(&mut self, promise: &str, detail: String) {
         self.outcome.failure.get_or_insert(Failure { promise: promise.to_owned(), detail, kept: None });
         self.has_failed.notify_one();
@@ -115,7 +121,7 @@ pub async fn run(plan: &Plan, programs: &Programs, data: &Path) -> Result<Outcom
                 result = site.supervise() => result,
                 () = site.observe() => Ok(()),
                 () = tick(&history) => Ok(()),
-                result = play(plan, &site) => result,
+                result = play(plan, &site, || judge.borrow_mut().note_unfinished()) => result,
             }
         })
         .await;
@@ -144,10 +150,13 @@ async fn tick(history: &History) {
     }
 }
 
-async fn play(plan: &Plan, site: &Rc<Site>) -> Result<()> {
+async fn play(plan: &Plan, site: &Rc<Site>, at_timeout: impl FnOnce()) -> Result<()> {
     // Their start would take much of a short plan.
     while site.programs.has_real_nodes && site.workers.nodes().await?.iter().any(|node| node.server_id == 0) {
         sleep(Duration::from_secs(1)).await;
+    }
+    if !is_simulated() {
+        site.wait_until_level(&site.numbers()).await;
     }
     let start = Instant::now();
     let end = start + plan.length();
@@ -155,5 +164,13 @@ async fn play(plan: &Plan, site: &Rc<Site>) -> Result<()> {
     let users = try_join_all(plan.users.iter().map(|user| users::run(crowd.clone(), user.clone())));
     let troubles = try_join_all(plan.troubles.iter().map(|trouble| troubles::run(site, trouble, start, end)));
     let all = async { tokio::try_join!(users, troubles).map(drop) };
-    tokio::time::timeout_at(end + FINISH_TIMEOUT, all).await.unwrap_or(Ok(()))
+    let timeout = async {
+        sleep_until(end + FINISH_TIMEOUT).await;
+        at_timeout();
+    };
+    tokio::select! {
+        biased;
+        result = all => result,
+        () = timeout => Ok(()),
+    }
 }

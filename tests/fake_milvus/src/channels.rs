@@ -173,6 +173,13 @@ impl ChannelManager {
         self.state.lock().by_name.values().find_map(|assignment| assignment.open.clone())
     }
 
+    /// Closes all pchannels. Each needs a higher term to be opened again.
+    pub fn lose_all(&self) {
+        for open in self.state.lock().by_name.values_mut().filter_map(|assignment| assignment.open.take()) {
+            open.close();
+        }
+    }
+
     /// Closes all pchannels and rejects all later requests.
     pub fn close(&self) {
         let mut state = self.state.lock();

@@ -202,7 +202,10 @@ impl Node {
     }
 
     pub fn set_knobs(&self, knobs: Knobs) {
-        self.knobs.send_replace(knobs);
+        let before = self.knobs.send_replace(knobs);
+        if let Some(channels) = self.channels().filter(|_| knobs.loses_channels && !before.loses_channels) {
+            channels.lose_all();
+        }
         // A proxy has one port for the coordinator and for its clients.
         self.change_power(|state| state.port_closed = knobs.closed_port && self.role() != Role::Proxy);
     }

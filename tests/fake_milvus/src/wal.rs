@@ -199,6 +199,10 @@ impl Wal {
         &self.shared.ticks
     }
 
+    pub fn last_epoch(&self) -> Option<sim::Epoch> {
+        self.state.lock().epochs.back().copied()
+    }
+
     pub fn shards(&self) -> MutexGuard<'_, Shards> {
         self.shards.lock()
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use crate::history::{Id, Time, Work};
 use crate::plan::Kind::{self, *};
-use crate::plan::{DATA_NODES, PROXIES, Port, QUERY_NODES, STREAMING_NODES, Setup, Trouble, USERS_HOST, WORKERS_HOST};
+use crate::plan::{
+    DATA_NODES, PROXIES, Port, QUERY_NODES, STREAMING_NODES, Scope, Setup, Trouble, USERS_HOST, WORKERS_HOST,
+};
 
 /// With a longer delay of its syncs or packets, a node may miss the shipped election timeouts.
 const TIMELY_DELAY: Duration = Duration::from_millis(50);
@@ -34,8 +36,9 @@ impl Conditions {
         self.active.insert(id, (now, trouble));
     }
 
-    pub fn end(&mut self, now: Time, id: Id) {
-        self.ended.extend(self.active.remove(&id).map(|(_, trouble)| (now, trouble)));
+    pub fn end(&mut self, now: Time, id: Id) -> Option<&Trouble> {
+        self.ended.push((now, self.active.remove(&id)?.1));
+        self.ended.last().map(|(_, trouble)| trouble)
     }
 
     pub fn active(&self) -> impl Iterator<Item = &Trouble> {
@@ -76,7 +79,8 @@ impl Conditions {
             // A new cluster waits for all its nodes, and a returning node must reach the leader.
             return self.active().all(|trouble| trouble.kind.may_cost_disk() || trouble.kind == Handover);
         }
-        if !self.have_quorum() || (needs_store(work) && has(&[FailStore, HangStore])) {
+        // A leader stays in office although its reads fail.
+        if !self.have_quorum() || has(&[FailReads]) || (needs_store(work) && has(&[FailStore, HangStore])) {
             return false;
         }
         let needed: &[&[u8]] = match work {
@@ -125,6 +129,25 @@ impl Conditions {
 
 fn needs_store(work: Work) -> bool {
     [Work::Rights, Work::Copy].contains(&work)
+}
+
+/// Whether its beginning or its end may hold this work up for a while.
+pub fn disturbs(trouble: &Trouble, work: Work) -> bool {
+    match (trouble.kind, trouble.kind.scope()) {
+        _ if [Work::Join, Work::Calm].contains(&work) => true,
+        (SlowStore | FailStore | HangStore, _) => needs_store(work) || work == Work::Task,
+        (_, Scope::Workers(_)) => work != Work::Metadata,
+        _ => true,
+    }
+}
+
+/// Whether a job may fail of it. None may fail because Roost's nodes have crashed, or were cut off from each other.
+pub fn fails_jobs(trouble: &Trouble) -> bool {
+    match trouble.kind.scope() {
+        Scope::Workers(_) | Scope::Cluster => true,
+        Scope::Links => touches(trouble, WORKERS_HOST),
+        Scope::Nodes | Scope::Victim => [SlowStore, FailStore, HangStore, ClockAhead].contains(&trouble.kind),
+    }
 }
 
 fn breaks(trouble: &Trouble) -> bool {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::history::{Access, Answer, Defect, Event, Fact, Goal, Id, Object, Request, Sequence, Time, Work};
 use crate::plan::{DROP_TOLERANCE, Kind, Setup, Trouble};
-use conditions::Conditions;
+use conditions::{Conditions, fails_jobs};
 use order::{Numbers, Watches};
 use progress::Progress;
 use register::Register;
@@ -99,17 +99,21 @@ impl Checks {
 
     pub fn judge(&mut self, now: Time, event: Event) -> Verdict {
         self.now = now;
-        if matches!(event, Event::Began(..) | Event::Ended(_)) {
-            self.progress.disturb(now);
-        }
         match event {
             Event::Called(id, request) => self.call(id, request),
             Event::Answered(id, answer) => return self.answer(id, &answer),
             Event::Wanted(id, goal) => self.progress.want(now, id, goal),
             Event::Failed(id, reason) => self.progress.fail(id, reason),
             Event::Settled(id) => self.progress.settle(id),
-            Event::Began(id, trouble) => self.conditions.begin(now, id, trouble),
-            Event::Ended(id) => self.conditions.end(now, id),
+            Event::Began(id, trouble) => {
+                self.progress.disturb(now, &trouble);
+                self.conditions.begin(now, id, trouble);
+            }
+            Event::Ended(id) => {
+                if let Some(trouble) = self.conditions.end(now, id) {
+                    self.progress.disturb(now, trouble);
+                }
+            }
             Event::Learnt(fact) => return self.learn(fact),
             Event::Tick => return self.tick(),
         }
@@ -239,7 +243,7 @@ impl Checks {
     /// what it was about.
     fn may_fail(&mut self, goal: &Goal, since: Time) -> bool {
         let shifts_time = |trouble: &Trouble| [Kind::ClockAhead, Kind::Handover].contains(&trouble.kind);
-        let was_troubled = self.conditions.since(since.saturating_sub(AFTERMATH)).next().is_some()
+        let was_troubled = self.conditions.since(since.saturating_sub(AFTERMATH)).any(fails_jobs)
             || self.conditions.since(Time::ZERO).any(shifts_time);
         let Some(collection) = goal.collection else { return was_troubled || !self.keeps_dropped };
         let span = Span { from: since, until: self.now };
@@ -252,9 +256,9 @@ impl Checks {
         let hits = |trouble: &&Trouble| trouble.hits.contains(&node);
         // Damage may be found long after it was done.
         let may_be_lost = |trouble: &Trouble| trouble.kind.may_cost_disk() || trouble.kind == Handover;
-        let ends = [PowerLossAtWrite, FailSync, FailWrites, HangDisk, FillDisk, SlowSync];
+        let ends = [PowerLossAtWrite, FailSync, FailWrites, FailReads, HangDisk, FillDisk, SlowSync];
         let mut recent = self.conditions.since(self.now.saturating_sub(AFTERMATH)).filter(hits);
-        self.conditions.since(Time::ZERO).filter(hits).any(may_be_lost)
+        (code.is_some() && self.conditions.since(Time::ZERO).filter(hits).any(may_be_lost))
             || (code != Some(EXIT_DISK) && recent.any(|trouble| ends.contains(&trouble.kind)))
     }
 

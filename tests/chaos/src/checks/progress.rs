@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::conditions::{Conditions, touches};
+use super::conditions::{Conditions, disturbs, touches};
 use crate::history::{Goal, Id, RETRY_DELAY_MAX, Time, Work};
 use crate::plan::{DATA_NODES, Kind, QUERY_NODES, Trouble, USERS_HOST};
 
@@ -31,7 +31,7 @@ struct Wanted {
     goal: Goal,
     /// Since then it has made sense.
     sensible_since: Time,
-    /// Since then it has been possible, and no trouble has begun or ended.
+    /// Since then it has been possible, and no trouble that disturbs it has begun or ended.
     possible_since: Time,
     last_failure: String,
 }
@@ -59,8 +59,8 @@ impl Progress {
         self.wanted.remove(&id);
     }
 
-    pub fn disturb(&mut self, now: Time) {
-        for wanted in self.wanted.values_mut() {
+    pub fn disturb(&mut self, now: Time, trouble: &Trouble) {
+        for wanted in self.wanted.values_mut().filter(|wanted| disturbs(trouble, wanted.goal.work)) {
             wanted.possible_since = now;
         }
     }

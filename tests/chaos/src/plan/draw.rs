@@ -30,12 +30,14 @@ const TUNINGS: [&[(&str, &str)]; 8] = [
     &[("compaction.interval_ms", "5000"), ("compaction.storage_upgrade_interval_ms", "5000")],
     &[("index.min_segment_rows", "1")],
     &[("cluster.replace_after_ms", "5000")],
-    &[("query.load_timeout_ms", "60000"), ("streaming.balancer_operation_timeout_ms", "5000")],
+    &[("query.load_timeout_ms", "15000"), ("streaming.balancer_operation_timeout_ms", "5000")],
 ];
 
 pub struct Limits {
     /// The longest run.
     pub seconds: f64,
+    /// Then only the links between peer ports can be troubled.
+    pub is_in_real_time: bool,
     /// Real nodes have their own clocks and versions, and only their power can be switched.
     pub has_real_nodes: bool,
 }
@@ -200,6 +202,7 @@ impl Draw<'_> {
         trouble.hits.truncate(nodes.len() - 1);
         let peers = Vec::from_iter(nodes.iter().copied().filter(|node| !trouble.hits.contains(node)));
         trouble.to = match self.rng.random_range(0..4) {
+            _ if self.limits.is_in_real_time => self.some(&peers),
             0 => peers,
             1 => [peers, vec![USERS_HOST, WORKERS_HOST]].concat(),
             _ => self.some(&[peers, vec![USERS_HOST, WORKERS_HOST]].concat()),
@@ -208,7 +211,9 @@ impl Draw<'_> {
         if self.chance(0.5) {
             std::mem::swap(&mut trouble.hits, &mut trouble.to);
         }
-        if self.chance(0.3) {
+        if self.limits.is_in_real_time {
+            trouble.port = Some(Port::Peer);
+        } else if self.chance(0.3) {
             trouble.port = [Port::Client, Port::Internal, Port::Peer].choose(&mut self.rng).copied();
         }
         trouble

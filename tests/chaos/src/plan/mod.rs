@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_printed_plan_is_read_back() {
         for seed in 0..50 {
-            let plan = Plan::draw(seed, &Limits { seconds: 1e4, has_real_nodes: false });
+            let plan = Plan::draw(seed, &Limits { seconds: 1e4, is_in_real_time: false, has_real_nodes: false });
             assert_eq!(Plan::parse(&plan.to_string()).unwrap(), plan);
         }
         assert!(Plan::parse("troubles: [{ kind: fly }]").is_err());

@@ -59,6 +59,8 @@ pub enum Kind {
     SlowSync,
     FailSync,
     FailWrites,
+    /// This many of a million reads of the tables fail, as they do when no file can be opened.
+    FailReads,
     HangDisk,
     /// This many MiB stay free.
     FillDisk,
@@ -106,6 +108,8 @@ pub enum Kind {
     MuteWal,
     RejectChannels,
     KeepChannels,
+    /// Its WALs close, as after an error of the message queue.
+    LoseChannels,
     StuckLoads,
     /// Something else holds this percentage of it.
     TakeMemory,
@@ -134,13 +138,13 @@ impl Kind {
         const LOADERS: [u8; 4] = [STREAMING_NODES[0], STREAMING_NODES[1], QUERY_NODES[0], QUERY_NODES[1]];
         match self {
             Kill | Stop | PowerLoss | PowerLossAtWrite | Freeze | Suspend | StallRaft | SlowSync | FailSync
-            | FailWrites | HangDisk | FillDisk | UnreadableMark | ClockAhead | ClockBehind | ClockDrift
+            | FailWrites | FailReads | HangDisk | FillDisk | UnreadableMark | ClockAhead | ClockBehind | ClockDrift
             | OtherSetting | StallCalls | SlowStore | FailStore | HangStore => Scope::Nodes,
             Wipe | DamageFile | BadSectors | RollBack | RemoveMember => Scope::Victim,
             Cut | Delay | Reset => Scope::Links,
             CrashWorker | StopWorker | PauseWorker | IsolateWorker | UnreachableWorker | ClosedPort | SlowWorker
             | Withdrawn => Scope::Workers(&WORKERS),
-            MuteWal | RejectChannels | KeepChannels => Scope::Workers(&STREAMING_NODES),
+            MuteWal | RejectChannels | KeepChannels | LoseChannels => Scope::Workers(&STREAMING_NODES),
             StuckLoads => Scope::Workers(&LOADERS),
             TakeMemory => Scope::Workers(&QUERY_NODES),
             FillWorkerDisk => Scope::Workers(&DATA_NODES),
@@ -160,6 +164,7 @@ impl Kind {
             PowerLossAtWrite => Some((1.0, 2000.0)),
             StallRaft => Some((0.001, 0.05)),
             SlowSync | SlowStore | Delay | SlowWorker => Some((0.001, 30.0)),
+            FailReads => Some((1000.0, 1e6)),
             FillDisk => Some((1.0, 700.0)),
             ClockAhead | ClockBehind => Some((0.001, YEAR_S)),
             ClockDrift => Some((100.0, 500_000.0)),

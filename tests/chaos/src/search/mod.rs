@@ -86,9 +86,9 @@ impl Search<'_> {
     }
 
     fn draw(&self, seed: u64) -> Plan {
-        let seconds =
-            self.options.run_seconds.unwrap_or(if self.options.lockstep.is_some() { 14_400.0 } else { 180.0 });
-        Plan::draw(seed, &Limits { seconds, has_real_nodes: self.programs.has_real_nodes })
+        let is_in_real_time = self.options.lockstep.is_none();
+        let seconds = self.options.run_seconds.unwrap_or(if is_in_real_time { 180.0 } else { 14_400.0 });
+        Plan::draw(seed, &Limits { seconds, is_in_real_time, has_real_nodes: self.programs.has_real_nodes })
     }
 
     async fn run_all(&self, plans: impl Iterator<Item = (String, u64, Plan)>) -> Result<usize> {
@@ -176,7 +176,10 @@ impl Search<'_> {
 
 fn describe(outcome: &Outcome) -> String {
     let answers = outcome.done.get("answers").unwrap_or(&0);
-    let summary = format!("after {} s and {answers} answers", outcome.lasted.as_secs());
+    let mut summary = format!("after {} s and {answers} answers", outcome.lasted.as_secs());
+    if !outcome.unfinished.is_empty() {
+        summary += &format!("; left unfinished: {:?}", outcome.unfinished);
+    }
     let Some(Failure { promise, detail, kept }) = &outcome.failure else { return format!("passed {summary}") };
     let logs = kept.as_ref().map(|dir| format!("\n    history and logs: {}", dir.display())).unwrap_or_default();
     format!("FAILED {summary}\n    not true that {promise}: {detail}{logs}")

@@ -73,6 +73,7 @@ pub struct Control {
     pub writes_fail: bool,
     pub power_fails_at: i64,
     pub free_bytes: i64,
+    pub failed_reads_ppm: i64,
 }
 
 impl Control {
@@ -97,6 +98,7 @@ impl Control {
             self.writes_fail.into(),
             self.power_fails_at,
             self.free_bytes,
+            self.failed_reads_ppm,
         ];
         fields.into_iter().flat_map(i64::to_ne_bytes).collect()
     }

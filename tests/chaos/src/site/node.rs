@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -115,6 +116,8 @@ impl Node {
         self.kill()?;
         match status.code() {
             Some(0) if was_stopping => return Ok(None),
+            // A process that has just started has no handler yet.
+            None if was_stopping && status.signal() == Some(libc::SIGTERM) => return Ok(None),
             Some(EXIT_DISK) => self.wipe()?,
             Some(EXIT_POWER_LOSS) => self.lose_power()?,
             // Linux drops the pages that it could not write.
@@ -176,7 +179,7 @@ impl Node {
         command.envs(self.variables.iter().cloned());
         command.envs(self.faults.has_other_setting.then_some(("ROOST_QUERY_HANDOFF_DELAY_MS", "1234")));
         if released.is_none() {
-            command.env("ROOST_SHIM_STRICT", "1").envs(self.programs.variables());
+            command.env("ROOST_SHIM_STRICT", "1").env("ROOST_FAILPOINTS", "reads").envs(self.programs.variables());
             command.envs(self.is_older.then_some(("ROOST_OFFER_APPLY_VERSION", OLDER_APPLY_VERSION)));
         }
         self.child = Some(command.spawn().context("starting roostd by util-linux' setpriv")?);

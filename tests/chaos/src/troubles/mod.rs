@@ -24,13 +24,13 @@ const STALLED_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The run began at `start`. The trouble ends at `end` at the latest.
 pub async fn run(site: &Site, trouble: &Trouble, start: Instant, end: Instant) -> Result<()> {
     sleep_until(start + Duration::from_secs_f64(trouble.at)).await;
-    let end = end.min(Instant::now() + Duration::from_secs_f64(trouble.lasts));
     if trouble.kind.may_cost_disk() {
         return victim::run(site, trouble, end).await;
     }
+    let end = end_of(trouble, end);
     let _open = site.history.trouble(trouble.clone());
     let rules = link_rules(site, trouble);
-    let _impairment = site.impair(faults_of(trouble.clone(), rules.clone())).await?;
+    let impairment = site.impair(faults_of(trouble.clone(), rules.clone())).await?;
     let activity = async {
         match trouble.kind {
             Reset => reset_links(site, &rules, trouble.delay()).await?,
@@ -41,7 +41,18 @@ pub async fn run(site: &Site, trouble: &Trouble, start: Instant, end: Instant) -
         }
         Ok(())
     };
-    timeout_at(end, activity).await.unwrap_or(Ok(()))
+    let result = timeout_at(end, activity).await.unwrap_or(Ok(()));
+    drop(impairment);
+    // What was delayed last is still on its way.
+    if [SlowSync, Delay].contains(&trouble.kind) {
+        sleep(trouble.delay()).await;
+    }
+    result
+}
+
+/// Returns the end of a trouble that begins now.
+fn end_of(trouble: &Trouble, end_of_run: Instant) -> Instant {
+    end_of_run.min(Instant::now() + Duration::from_secs_f64(trouble.lasts))
 }
 
 fn faults_of(trouble: Trouble, rules: Vec<LinkRule>) -> impl Fn(&mut Faults) {
@@ -76,6 +87,7 @@ fn impair_node(trouble: &Trouble, node: &mut NodeFaults) {
         SlowSync => control.sync_delay_us += delay_us,
         FailSync => control.syncs_fail = true,
         FailWrites => control.writes_fail = true,
+        FailReads => control.failed_reads_ppm = strength,
         HangDisk => control.disk_hangs = true,
         FillDisk => control.free_bytes = strength << 20,
         ClockAhead => control.clock_step_ns += delay_us * 1000,
@@ -105,6 +117,7 @@ fn impair_worker(trouble: &Trouble, worker: &mut WorkerFaults) {
         MuteWal => knobs.mute = true,
         RejectChannels => knobs.reject = StreamingCode::Inner.into(),
         KeepChannels => knobs.keeps_channels = true,
+        LoseChannels => knobs.loses_channels = true,
         StuckLoads => knobs.stuck_loads = true,
         TakeMemory => knobs.taken_memory_percent = knobs.taken_memory_percent.max(trouble.strength.ceil() as u32),
         FillWorkerDisk => knobs.full_disk = true,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rand::seq::IndexedRandom;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::journal::files;
 use crate::plan::{Kind, Trouble};
@@ -20,11 +20,12 @@ const SCRUB_TIME: Duration = Duration::from_secs(10);
 /// A read that fails for longer counts as a damaged disk.
 const UNREADABLE_MAX: Duration = Duration::from_secs(2);
 
-pub async fn run(site: &Site, trouble: &Trouble, end: Instant) -> Result<()> {
-    let Ok(_disks) = site.disks.try_lock() else { return Ok(()) };
+pub async fn run(site: &Site, trouble: &Trouble, end_of_run: Instant) -> Result<()> {
+    let Ok(_disks) = timeout_at(end_of_run, site.disks.lock()).await else { return Ok(()) };
     let victim = trouble.hits[0];
     // Before the cluster is founded, there is nothing to lose.
     site.wait_until_level(&site.numbers()).await;
+    let end = super::end_of(trouble, end_of_run);
     let _open = site.history.trouble(trouble.clone());
     match trouble.kind {
         Kind::BadSectors => {

@@ -17,12 +17,15 @@ use super::session::{Outcome, Session, call, until, without_status};
 use super::{LONG_TIMEOUT, User, goal};
 use crate::history::{Defect, Fact, Work};
 use crate::site::ctl::{COMMAND_TIMEOUT, items};
+use crate::site::is_simulated;
 use crate::support::files::segment_files;
 
 /// The exit code of `roostctl` for a finding.
 const EXIT_UNHEALTHY: i32 = 6;
 /// These outlast their cause by design, or follow from a run's configuration.
 const LASTING_PROBLEMS: [&str; 4] = ["no_backups", "clock_ahead", "frequent_elections", "starved_cpu"];
+/// A bundle would leave a file in the working directory, and a new leader would hide what the old one is stuck on.
+const NO_CURES: [&str; 2] = ["debug bundle", "leader transfer"];
 /// Only its owner can save the rows of such a collection.
 const UNFLUSHED_RESTORE: &str = "the backup has not flushed it";
 
@@ -83,14 +86,15 @@ impl Auditor<'_> {
         let report = self.problems().await;
         let is_curable = |problem: &&Value| {
             let cause = problem["cause"].as_str().unwrap_or_default();
-            LASTING_PROBLEMS.iter().all(|kind| problem["kind"] != *kind) && !cause.contains(UNFLUSHED_RESTORE)
+            let is_of_machine = problem["kind"] == "slow_disk" && !is_simulated();
+            LASTING_PROBLEMS.iter().all(|kind| problem["kind"] != *kind)
+                && !cause.contains(UNFLUSHED_RESTORE)
+                && !is_of_machine
         };
         let problems = Vec::from_iter(items(&report["problems"]).iter().filter(is_curable));
         let lines = problems.iter().flat_map(|problem| items(&problem["commands"])).filter_map(Value::as_str);
-        // A bundle would leave a file in the working directory.
-        for line in
-            lines.filter_map(|line| line.strip_prefix("roostctl ")).filter(|line| !line.contains("debug bundle"))
-        {
+        let is_cure = |line: &&str| !NO_CURES.iter().any(|command| line.contains(command));
+        for line in lines.filter_map(|line| line.strip_prefix("roostctl ")).filter(is_cure) {
             let _ = self.user.site.roostctl().run(line).await;
         }
         until(report["complete"] == true && problems.is_empty(), problems)

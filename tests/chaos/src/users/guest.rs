@@ -124,7 +124,10 @@ impl Guest {
     async fn remove(self, user: &User, root: &Session, way: u32) -> Outcome<()> {
         let username = self.name();
         match way {
-            _ if self.is_operator => drop(user.site.roostctl().run(&format!("operator remove {username}")).await?),
+            _ if self.is_operator => {
+                let removal = user.site.roostctl().run(&format!("operator remove {username}")).await;
+                unless(&["there is no operator"], removal.map_err(Into::into))?;
+            }
             0 => operate_privilege(root, &username, "default", "Query", OperatePrivilegeType::Revoke).await?,
             1 => operate_role(root, &username, OperateUserRoleType::RemoveUserFromRole).await?,
             2 => drop(call!(root, MilvusServiceClient::delete_credential, DeleteCredentialRequest { username })?),

@@ -29,8 +29,10 @@ pub async fn run(user: &User) {
         for _ in 0..rand::random_range(0..=RENEWALS_MAX) {
             sleep(TTL / 3).await;
             let sent = Instant::now();
-            if renew(&session, id).await {
-                renewed = sent;
+            match renew(&session, id).await {
+                Some(1..) => renewed = sent,
+                Some(_) => break,
+                None => {}
             }
         }
         let is_gone = async || {
@@ -47,8 +49,9 @@ async fn grant(session: &Session, key: &str) -> Outcome<i64> {
     call!(session, KvClient::put, PutRequest { key: key.into(), lease }).map(|_| lease)
 }
 
-async fn renew(session: &Session, id: i64) -> bool {
+/// Returns the time to live, which is 0 for a lease that has ended.
+async fn renew(session: &Session, id: i64) -> Option<i64> {
     let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
-    let Ok(mut replies) = call!(session, LeaseClient::lease_keep_alive, requests) else { return false };
-    matches!(timeout(SHORT_TIMEOUT, replies.message()).await, Ok(Ok(Some(reply))) if reply.ttl > 0)
+    let mut replies = call!(session, LeaseClient::lease_keep_alive, requests).ok()?;
+    Some(timeout(SHORT_TIMEOUT, replies.message()).await.ok()?.ok()??.ttl)
 }

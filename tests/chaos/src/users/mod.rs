@@ -153,7 +153,7 @@ impl User {
         let mut strays = None;
         let attempt = async || {
             let outcome = attempt().await;
-            if outcome.as_ref().is_err_and(|failure| failure.answer() == Answer::Unknown) {
+            if outcome.as_ref().is_err_and(session::Failure::may_act_later) {
                 strays.get_or_insert_with(open);
             }
             outcome

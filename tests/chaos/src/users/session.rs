@@ -17,6 +17,8 @@ use crate::support::client::channel;
 
 /// Milvus' code for a missing collection.
 const COLLECTION_NOT_FOUND: i32 = 100;
+/// Milvus' codes that are about an object or a request, from a missing collection to a missing privilege.
+const REFUSALS: std::ops::Range<i32> = 100..2000;
 /// The share of successful calls after which it moves too.
 const MOVE_PROBABILITY: f64 = 0.2;
 
@@ -40,6 +42,14 @@ impl Failure {
     pub fn is_missing_collection(&self) -> bool {
         matches!(self, Failure::Milvus(status)
             if status.code == COLLECTION_NOT_FOUND || status.error_code() == common::ErrorCode::CollectionNotExists)
+    }
+
+    pub fn may_act_later(&self) -> bool {
+        match self {
+            Failure::NotYet(_) => false,
+            Failure::Milvus(status) => !REFUSALS.contains(&status.code),
+            _ => self.answer() == Answer::Unknown,
+        }
     }
 
     pub fn answer(&self) -> Answer {

@@ -20,6 +20,7 @@ mod insert;
 mod internal_service;
 mod keys;
 mod leaders;
+mod lost_channels;
 mod output;
 mod policy;
 mod predicate;
@@ -91,6 +92,7 @@ impl Proxy {
     async fn owner(&self, vchannel: &str) -> Result<Arc<OpenChannel>, Status> {
         let start = Instant::now();
         let mut owners = self.world.owners.subscribe();
+        let mut has_reported = false;
         loop {
             let find_pchannel = |node: &Arc<Node>| {
                 let channels = node.channels().filter(|_| node.is_running())?;
@@ -101,6 +103,9 @@ impl Proxy {
             let newest = self.world.nodes().iter().filter_map(find_pchannel).max_by_key(|pchannel| pchannel.info.term);
             match newest {
                 Some(pchannel) => return Ok(pchannel),
+                None if !std::mem::replace(&mut has_reported, true) => {
+                    tokio::spawn(lost_channels::report(self.world.clone(), vchannel.to_owned()));
+                }
                 None if start.elapsed() >= RETRY_TIMEOUT => {
                     return Err(Status::unavailable(format!("no node has {vchannel}")));
                 }

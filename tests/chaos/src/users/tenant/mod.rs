@@ -16,7 +16,7 @@ use std::rc::Rc;
 use rand::seq::IteratorRandom;
 use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient as Milvus;
 use roost_state_machine::pb::milvus::*;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 
 use super::guest::add_account;
 use super::session::{Outcome, Session, call, unless};
@@ -72,6 +72,13 @@ impl Collection {
 /// Returns one of those that were there at the last look.
 fn any_present(known: &RefCell<BTreeMap<Id, bool>>) -> Option<Id> {
     known.borrow().iter().filter(|(_, is_present)| **is_present).map(|(id, _)| *id).choose(&mut rand::rng())
+}
+
+/// A task that has panicked would otherwise only stop checking.
+fn resume_panic(result: Result<(), JoinError>) {
+    if let Err(Ok(panic)) = result.map_err(JoinError::try_into_panic) {
+        std::panic::resume_unwind(panic);
+    }
 }
 
 struct Tenant {
@@ -172,7 +179,9 @@ impl Tenant {
     /// Waits for all that it has begun, and then reads all its rows from the files alone.
     async fn finish(self: &Rc<Self>) {
         let mut tasks = self.tasks.take();
-        while tasks.join_next().await.is_some() {}
+        while let Some(result) = tasks.join_next().await {
+            resume_panic(result);
+        }
         self.look().await;
         let check = async |collection: Rc<Collection>| {
             self.flush(&collection).await;
@@ -207,7 +216,7 @@ impl Tenant {
             let tenant = self.clone();
             let collection = collection.clone();
             let mut tasks = self.tasks.borrow_mut();
-            while tasks.try_join_next().is_some() {}
+            std::iter::from_fn(|| tasks.try_join_next()).for_each(resume_panic);
             running.insert(name, tasks.spawn_local(async move { work(&tenant, &collection).await }));
         }
     }
@@ -299,16 +308,12 @@ impl Tenant {
                 Milvus::drop_collection,
                 DropCollectionRequest { db_name: self.db(), collection_name: collection.name() }
             )
-            .map(drop)
+            .map(|_| true)
         };
         collection.stop("load");
         collection.was_dropped.set(true);
-        self.change(
-            collection.goal("it is dropped", Work::Catalog),
-            &objects.map(|object| write(object, None)),
-            attempt,
-        )
-        .await;
+        let changes = objects.map(|object| write(object, None));
+        self.user.achieve(goal("a collection is dropped", Work::Catalog, LONG_TIMEOUT), &changes, attempt).await;
         collection.put_aside();
     }
 
