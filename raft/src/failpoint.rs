@@ -29,10 +29,18 @@ pub fn point(name: &str) {
 #[inline(always)]
 pub fn point(_name: &str) {}
 
-/// Precedes each read of a view. With `ROOST_FAILPOINTS=reads` it makes an empty read of a file, which a test's
-/// preloaded library can fail. Otherwise no read of a small state would ever leave the memory.
+/// What a test's preloaded library can fail.
+#[derive(Clone, Copy)]
+pub enum Step {
+    /// No read of a small state would ever leave the memory.
+    ReadTables,
+    /// Before and after a proposal. A real one times out only on an overloaded leader.
+    AwaitProposal,
+}
+
+/// With `ROOST_FAILPOINTS=reads` it makes an empty read of a file, at the step's number, and returns the result.
 #[cfg(feature = "failpoints")]
-pub(crate) fn read() -> std::io::Result<()> {
+pub fn probe(step: Step) -> std::io::Result<()> {
     use std::fs::File;
     use std::os::unix::fs::FileExt;
     use std::sync::LazyLock;
@@ -41,11 +49,12 @@ pub(crate) fn read() -> std::io::Result<()> {
         std::env::var("ROOST_FAILPOINTS").ok().filter(|spec| spec == "reads")?;
         File::open("/dev/null").ok()
     });
-    FILE.as_ref().map_or(Ok(()), |file| file.read_at(&mut [], 0).map(drop))
+    FILE.as_ref().map_or(Ok(()), |file| file.read_at(&mut [], step as u64).map(drop))
 }
 
+/// Succeeds: this build has no failpoints.
 #[cfg(not(feature = "failpoints"))]
 #[inline(always)]
-pub(crate) fn read() -> std::io::Result<()> {
+pub fn probe(_step: Step) -> std::io::Result<()> {
     Ok(())
 }

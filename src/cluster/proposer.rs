@@ -2,10 +2,11 @@
 //! decodes the reply. The Raft host limits the proposals in flight, because it sees when an entry completes.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use roost_platform::trace::{self, CallPhase};
+use roost_raft::failpoint::{self, Step};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
 use roost_state_machine::state::engine::codec::CodecError;
@@ -45,7 +46,7 @@ impl Proposer {
     async fn propose_any(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
         let reply = decode(&self.execute(call, command).await?)?;
         // The caller must still get the rejection in time.
-        let budget = call.deadline.saturating_duration_since(std::time::Instant::now()) / 2;
+        let budget = call.deadline.saturating_duration_since(Instant::now()) / 2;
         delay_if_broken(&reply, budget.min(BROKEN_INVARIANT_DELAY)).await;
         into_result(reply)
     }
@@ -64,10 +65,7 @@ impl Proposer {
         };
         let is_urgent = entry.command.flags().contains(Flags::FREES_SPACE) || entry.command.is_registration();
         let proposal = build_proposal(&entry, is_urgent, Some(term))?;
-        match tokio::time::timeout_at(call.deadline.into(), self.raft.propose(proposal)).await {
-            Ok(applied) => Ok(applied?.reply),
-            Err(_) => Err(RaftNodeError::Unknown("no answer from the Raft log in time".into()).into()),
-        }
+        Ok(with_deadline(call.deadline, self.raft.propose(proposal)).await?.reply)
     }
 
     /// Returns the term that this node leads, once its wall clock has been checked for a forward jump in that term.
@@ -146,10 +144,18 @@ async fn delay_if_broken(reply: &Reply, delay: Duration) {
 }
 
 async fn with_timeout<T>(future: impl Future<Output = Result<T, RaftNodeError>>) -> Result<T, CallError> {
-    match tokio::time::timeout(limits::CALL_TIMEOUT_DEFAULT, future).await {
-        Ok(result) => Ok(result?),
-        Err(_) => Err(RaftNodeError::Unknown("no answer from the Raft log in time".into()).into()),
-    }
+    with_deadline(Instant::now() + limits::CALL_TIMEOUT_DEFAULT, future).await
+}
+
+async fn with_deadline<T>(
+    deadline: Instant,
+    future: impl Future<Output = Result<T, RaftNodeError>>,
+) -> Result<T, CallError> {
+    let timed_out = || RaftNodeError::Unknown("no answer from the Raft log in time".into());
+    failpoint::probe(Step::AwaitProposal).map_err(|_| timed_out())?;
+    let result = tokio::time::timeout_at(deadline.into(), future).await.map_err(|_| timed_out())?;
+    failpoint::probe(Step::AwaitProposal).map_err(|_| timed_out())?;
+    Ok(result?)
 }
 
 fn build_proposal(entry: &Entry, urgent: bool, term: Option<u64>) -> Result<Proposal, CallError> {

@@ -43,8 +43,8 @@ struct control {
     int64_t power_fails_at;
     /* Unless it is 0, no disk seems to have more free bytes. */
     int64_t free_bytes;
-    /* Of a million empty reads, this many fail. raft/src/failpoint.rs makes one before each read of the tables. */
-    int64_t failed_reads_ppm;
+    /* Of a million empty reads at each offset, this many fail. raft/src/failpoint.rs says what they stand for. */
+    int64_t failed_probes_ppm[2];
 };
 
 static volatile struct control *control;
@@ -186,7 +186,8 @@ static int is_mark(int fd) {
 ssize_t pread(int fd, void *data, size_t length, off_t offset) {
     if (!real_syscall) find_real();
     if (!length) {
-        if (!control || !control->failed_reads_ppm || rand() % 1000000 >= control->failed_reads_ppm) return 0;
+        int64_t ppm = control && offset < 2 ? control->failed_probes_ppm[offset] : 0;
+        if (!ppm || rand() % 1000000 >= ppm) return 0;
         errno = EMFILE;
         return -1;
     }

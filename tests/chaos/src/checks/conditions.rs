@@ -11,6 +11,8 @@ use crate::plan::{
 
 /// With a longer delay of its syncs or packets, a node may miss the shipped election timeouts.
 const TIMELY_DELAY: Duration = Duration::from_millis(50);
+/// With more timeouts of a million proposals, all attempts of a user may fail.
+const BEARABLE_TIMEOUTS_PPM: f64 = 100_000.0;
 const NODE_FAILURES: [Kind; 11] =
     [Kill, Stop, PowerLoss, PowerLossAtWrite, Freeze, Suspend, FailSync, FailWrites, HangDisk, FillDisk, OtherSetting];
 /// Another worker can take over from one with these.
@@ -79,8 +81,11 @@ impl Conditions {
             // A new cluster waits for all its nodes, and a returning node must reach the leader.
             return self.active().all(|trouble| trouble.kind.may_cost_disk() || trouble.kind == Handover);
         }
-        // A leader stays in office although its reads fail.
-        if !self.have_quorum() || has(&[FailReads]) || (needs_store(work) && has(&[FailStore, HangStore])) {
+        // A leader stays in office although its reads or its proposals fail.
+        let times_out =
+            |trouble: &Trouble| trouble.kind == TimeOutProposals && trouble.strength > BEARABLE_TIMEOUTS_PPM;
+        let may_fail = has(&[FailReads]) || self.active().any(times_out);
+        if !self.have_quorum() || may_fail || (needs_store(work) && has(&[FailStore, HangStore])) {
             return false;
         }
         let needed: &[&[u8]] = match work {

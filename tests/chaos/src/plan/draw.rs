@@ -21,6 +21,10 @@ const MILVUS_3_ACTIONS: [Action; 6] = [TwoPhaseImport, DropField, AddFunction, A
 const OPERATOR_ACTIONS: [Action; 8] = [Routine, FlushAll, Lead, Balance, Withdraw, DenyWrites, Collect, Backup];
 const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Export];
 
+/// Troubles meet on one worker only if a run keeps them to a few.
+const TROUBLED_WORKERS: [&[u8]; 6] =
+    [&WORKERS, &STREAMING_NODES, &STREAMING_NODES, &QUERY_NODES, &DATA_NODES, &PROXIES];
+
 /// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
 const TUNINGS: [&[(&str, &str)]; 8] = [
     &[("raft.snapshot_log_bytes", "65536"), ("raft.keep_log_bytes", "131072")],
@@ -46,6 +50,8 @@ struct Draw<'l> {
     rng: StdRng,
     limits: &'l Limits,
     seconds: f64,
+    /// Those that troubles hit.
+    workers: &'static [u8],
 }
 
 impl Plan {
@@ -53,7 +59,7 @@ impl Plan {
         let mut rng = StdRng::seed_from_u64(seed);
         // A run costs as much as it lasts, so each doubling of the length is half as likely.
         let seconds = (SHORTEST_RUN_S * 2.0 / rng.random_range(1e-4..2.0_f64)).min(limits.seconds).round();
-        let mut draw = Draw { rng, limits, seconds };
+        let mut draw = Draw { rng, limits, seconds, workers: &WORKERS };
         let cluster = draw.setup();
         let users = draw.users(&cluster);
         let troubles = draw.troubles(&cluster);
@@ -147,11 +153,12 @@ impl Draw<'_> {
         let mut kinds =
             Vec::from_iter(Kind::value_variants().iter().copied().filter(|kind| self.allows(*kind, cluster)));
         // While Roost has no quorum, nothing that happens to a worker is felt.
-        if self.chance(0.4) {
-            kinds.retain(|kind| matches!(kind.scope(), Scope::Workers(_)));
+        if self.chance(0.5) {
+            self.workers = TROUBLED_WORKERS[self.rng.random_range(0..TROUBLED_WORKERS.len())];
+            kinds.retain(|kind| !self.targets(*kind).is_empty());
         }
-        // Most faults need a change of the leader too.
-        kinds.extend([Kind::Kill, Kind::Cut, Kind::Cut, Kind::CrashWorker]);
+        // Most faults need a leader that changes or fails too.
+        kinds.extend([Kind::Kill, Kind::Cut, Kind::Cut, Kind::CrashWorker, Kind::FailReads, Kind::TimeOutProposals]);
         let count = self.number(2.0, 14.0) as usize;
         let kinds = Vec::from_iter(kinds.sample(&mut self.rng, count).copied());
         let victim = self.rng.random_range(1..=cluster.nodes);
@@ -168,6 +175,12 @@ impl Draw<'_> {
         troubles.retain(|trouble| trouble.at < self.seconds);
         troubles.sort_by(|one, other| one.at.total_cmp(&other.at));
         troubles
+    }
+
+    /// Returns the workers of this run that a kind can hit.
+    fn targets(&self, kind: Kind) -> Vec<u8> {
+        let Scope::Workers(workers) = kind.scope() else { return Vec::new() };
+        workers.iter().copied().filter(|worker| self.workers.contains(worker)).collect()
     }
 
     fn allows(&self, kind: Kind, cluster: &Setup) -> bool {
@@ -190,7 +203,7 @@ impl Draw<'_> {
         let strength = kind.strengths().map_or(0.0, |(least, most)| self.number(least, most));
         let hits = match kind.scope() {
             Scope::Victim => vec![victim],
-            Scope::Workers(workers) => self.some(workers),
+            Scope::Workers(_) => self.some(&self.targets(kind)),
             _ if self.chance(0.3) => nodes.sample(&mut self.rng, 1).copied().collect(),
             _ => self.some(&nodes),
         };

@@ -61,6 +61,8 @@ pub enum Kind {
     FailWrites,
     /// This many of a million reads of the tables fail, as they do when no file can be opened.
     FailReads,
+    /// This many of a million proposals time out before they reach the log, and as many afterwards.
+    TimeOutProposals,
     HangDisk,
     /// This many MiB stay free.
     FillDisk,
@@ -138,8 +140,8 @@ impl Kind {
         const LOADERS: [u8; 4] = [STREAMING_NODES[0], STREAMING_NODES[1], QUERY_NODES[0], QUERY_NODES[1]];
         match self {
             Kill | Stop | PowerLoss | PowerLossAtWrite | Freeze | Suspend | StallRaft | SlowSync | FailSync
-            | FailWrites | FailReads | HangDisk | FillDisk | UnreadableMark | ClockAhead | ClockBehind | ClockDrift
-            | OtherSetting | StallCalls | SlowStore | FailStore | HangStore => Scope::Nodes,
+            | FailWrites | FailReads | TimeOutProposals | HangDisk | FillDisk | UnreadableMark | ClockAhead
+            | ClockBehind | ClockDrift | OtherSetting | StallCalls | SlowStore | FailStore | HangStore => Scope::Nodes,
             Wipe | DamageFile | BadSectors | RollBack | RemoveMember => Scope::Victim,
             Cut | Delay | Reset => Scope::Links,
             CrashWorker | StopWorker | PauseWorker | IsolateWorker | UnreachableWorker | ClosedPort | SlowWorker
@@ -165,6 +167,7 @@ impl Kind {
             StallRaft => Some((0.001, 0.05)),
             SlowSync | SlowStore | Delay | SlowWorker => Some((0.001, 30.0)),
             FailReads => Some((1000.0, 1e6)),
+            TimeOutProposals => Some((20_000.0, 1e6)),
             FillDisk => Some((1.0, 700.0)),
             ClockAhead | ClockBehind => Some((0.001, YEAR_S)),
             ClockDrift => Some((100.0, 500_000.0)),

@@ -74,6 +74,7 @@ pub struct Control {
     pub power_fails_at: i64,
     pub free_bytes: i64,
     pub failed_reads_ppm: i64,
+    pub late_proposals_ppm: i64,
 }
 
 impl Control {
@@ -99,6 +100,7 @@ impl Control {
             self.power_fails_at,
             self.free_bytes,
             self.failed_reads_ppm,
+            self.late_proposals_ppm,
         ];
         fields.into_iter().flat_map(i64::to_ne_bytes).collect()
     }

@@ -88,6 +88,7 @@ fn impair_node(trouble: &Trouble, node: &mut NodeFaults) {
         FailSync => control.syncs_fail = true,
         FailWrites => control.writes_fail = true,
         FailReads => control.failed_reads_ppm = strength,
+        TimeOutProposals => control.late_proposals_ppm = strength,
         HangDisk => control.disk_hangs = true,
         FillDisk => control.free_bytes = strength << 20,
         ClockAhead => control.clock_step_ns += delay_us * 1000,
