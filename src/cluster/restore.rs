@@ -28,16 +28,13 @@ pub use roost_raft::restore::{RestoredCluster, is_in_use};
 use roost_raft::types::{Member, NodeId};
 use roost_state_machine::pb::store::{AccessRemoval, Clock, IdCounter};
 use roost_state_machine::state::cluster::id::RESTORE_MARGIN;
-use roost_state_machine::state::cluster::{backup, journal, worker};
+use roost_state_machine::state::cluster::{backup, journal, restored, worker};
 use roost_state_machine::state::data::garbage;
 use roost_state_machine::state::engine::tables::{CLOCK, ID_COUNTER, RETIRED_REPLIES, SESSIONS};
 use roost_state_machine::state::streaming::{pchannel, quarantine};
 use roost_state_machine::state::{View, clear_replies, keyspace};
 
-/// Number of revisions to skip, to get past any that the old cluster used after the backup.
-const REVISION_MARGIN: i64 = 1_000_000_000;
-
-/// Number of pchannel terms and assignment revisions to skip, for the same reason.
+/// Number of pchannel terms and assignment revisions to skip, to get past any that the old cluster used.
 const TERM_MARGIN: u32 = 1 << 20;
 
 /// The parameters for restoring one node of the new cluster.
@@ -73,9 +70,10 @@ pub(super) fn rewrite_state(txn: &mut Txn<'_>) -> io::Result<()> {
     skip_ids(txn)?;
     quarantine::begin(txn)?;
     worker::revoke_all(txn)?;
-    worker::skip_revisions(txn, REVISION_MARGIN.unsigned_abs())?;
-    keyspace::skip_revisions(txn, REVISION_MARGIN)?;
-    journal::skip_ids(txn, REVISION_MARGIN.unsigned_abs())?;
+    let margin = restored::offline_margin(View::new(txn).rules()?);
+    worker::skip_revisions(txn, margin)?;
+    keyspace::skip_revisions(txn, margin.cast_signed())?;
+    journal::skip_ids(txn, margin)?;
     pchannel::skip_terms(txn, TERM_MARGIN)?;
     garbage::hold_after_restore(txn, garbage::HOLD_RESTORED)?;
     end_sessions(txn)
@@ -227,35 +225,65 @@ mod tests {
         assert!(restored_at(CREATED_MS + 60_000).end < restored_at(CREATED_MS + 120_000).start);
     }
 
+    /// Runs `test` on the state of a cluster that has the newest apply version and Milvus' root path.
+    fn with_new_cluster<T>(at_ms: u64, test: impl FnOnce(&mut Txn<'_>) -> T) -> T {
+        let tables = MemTables::default();
+        let mut txn = Txn::new(&tables);
+        let raise = roost_raft::system::SystemCommand::RaiseApplyVersion { version: Roost::APPLY_VERSION };
+        roost_raft::system::apply(&raise, &mut txn).unwrap();
+        set_prefix(&mut txn, at_ms);
+        test(&mut txn)
+    }
+
+    fn set_prefix(txn: &mut Txn<'_>, at_ms: u64) {
+        execute_at(txn, at_ms, Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
+    }
+
+    fn execute_at(txn: &mut Txn<'_>, at_ms: u64, command: Command) {
+        let entry = Entry { at_ms, request: None, principal: String::new(), source: String::new(), command };
+        let context = ApplyContext { index: 1, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
+        Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap();
+    }
+
+    /// Returns the first revision and server id after restores at these times, each of the cluster before it.
+    fn restored_at(backup_ms: u64, restores_ms: &[u64]) -> [i64; 2] {
+        with_new_cluster(backup_ms, |txn| {
+            for at_ms in restores_ms {
+                rewrite_state(txn).unwrap();
+                set_prefix(txn, *at_ms);
+                let compacted = keyspace::revisions(txn).unwrap().compacted;
+                set_prefix(txn, at_ms + 1000);
+                assert_eq!(keyspace::revisions(txn).unwrap().compacted, compacted);
+            }
+            let counter = keyspace::get(txn, b"by-dev/meta/session/id").unwrap().unwrap();
+            [keyspace::revisions(txn).unwrap().compacted, worker::parse_counter(&counter.value).unwrap()]
+        })
+    }
+
     #[test]
-    fn a_second_restore_of_an_early_backup_is_quarantined_and_compacts_the_revisions_of_the_first() {
-        let restored_at = |backup_ms, at_ms| {
-            let tables = MemTables::default();
-            let mut txn = Txn::new(&tables);
-            let raise = roost_raft::system::SystemCommand::RaiseApplyVersion { version: Roost::APPLY_VERSION };
-            roost_raft::system::apply(&raise, &mut txn).unwrap();
-            let set_prefix = |txn: &mut Txn<'_>, at_ms| {
-                let command = Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }));
-                let entry = Entry { at_ms, request: None, principal: String::new(), source: String::new(), command };
-                let context = ApplyContext { index: 1, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
-                Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap();
-                keyspace::revisions(txn).unwrap()
-            };
-            set_prefix(&mut txn, backup_ms);
-            rewrite_state(&mut txn).unwrap();
-            assert!(quarantine::duration(&txn).unwrap().is_some());
-            let first = set_prefix(&mut txn, at_ms);
-            assert_eq!(set_prefix(&mut txn, at_ms + 1000).compacted, first.compacted);
-            let counter = keyspace::get(&txn, b"by-dev/meta/session/id").unwrap().unwrap();
-            [first.compacted, worker::parse_counter(&counter.value).unwrap()]
-        };
-        let first = restored_at(5000, 100_000);
-        // The same backup, a newer one, and one from a clock that was ahead.
-        for backup_ms in [5000, 90_000, 900_000] {
-            let second = restored_at(backup_ms, 110_000);
-            assert!(first[0] + 1_000_000 < second[0], "revisions: {first:?}, {second:?}");
-            assert!(first[1] + 1_000_000 < second[1], "server ids: {first:?}, {second:?}");
+    fn a_later_restore_begins_above_the_revisions_and_server_ids_of_earlier_ones() {
+        for first in [restored_at(5000, &[100_000]), restored_at(5000, &[80_000, 90_000, 100_000])] {
+            // The same backup, a newer one, and one from a clock that was ahead.
+            for backup_ms in [5000, 90_000, 900_000] {
+                let second = restored_at(backup_ms, &[110_000]);
+                assert!(first[0] + 1_000_000 < second[0], "revisions: {first:?}, {second:?}");
+                assert!(first[1] + 1_000_000 < second[1], "server ids: {first:?}, {second:?}");
+            }
         }
+    }
+
+    #[test]
+    fn a_backup_without_channels_is_quarantined_unless_roost_is_only_the_etcd() {
+        let is_quarantined = |key: &str| {
+            with_new_cluster(5000, |txn| {
+                let request = PutRequest { key: key.into(), ..PutRequest::default() }.encode_to_vec();
+                execute_at(txn, 5000, Command::Keyspace(KeyspaceCommand::Put(PutKey { request })));
+                rewrite_state(txn).unwrap();
+                quarantine::duration(txn).unwrap().is_some()
+            })
+        };
+        assert!(is_quarantined("colour"));
+        assert!(!is_quarantined("by-dev/meta/root-coord/database/db-info/1"));
     }
 
     #[test]
@@ -271,7 +299,7 @@ mod tests {
         rewrite_state(&mut txn).unwrap();
         let rows = txn.into_rows();
         tables.commit(rows);
-        let revision = 2 + REVISION_MARGIN;
+        let revision = 2 + restored::REVISION_MARGIN.cast_signed();
         let now = keyspace::revisions(&tables).unwrap();
         assert_eq!((now.current, now.compacted), (revision, revision));
         // The old cluster may have continued for a while after the backup.

@@ -4,7 +4,7 @@ pub mod backup;
 pub mod id;
 pub mod journal;
 pub mod migration;
-pub(crate) mod restored;
+pub mod restored;
 pub mod rewind;
 pub mod settings;
 pub mod tso;

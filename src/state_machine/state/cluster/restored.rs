@@ -10,23 +10,29 @@ use super::{journal, worker};
 use crate::pb::etcd::api::PutRequest;
 use crate::state::engine::event::KeysChanged;
 use crate::state::engine::tables::{CLOCK, JOURNAL_HEAD, WORKER_META};
-use crate::state::{Event, keyspace};
+use crate::state::{Event, Rules, keyspace};
 
 /// More than any cluster uses, so a later restore begins above all that an earlier one has reached.
 const REVISIONS_PER_MS: u64 = 1000;
 /// The year 2109. Whatever the clock says, revisions stay below 2^53, where JSON's numbers are exact.
 const TIME_MS_MAX: u64 = 1 << 42;
-/// As many as a restore skips before its first entry.
-const MARGIN: u64 = 1_000_000_000;
+/// More than the old cluster has used since the backup, if the time between them is unknown.
+pub const REVISION_MARGIN: u64 = 1_000_000_000;
 
-/// Skips to a floor that follows from the time, whichever backup was restored. A backup from soon after another restore
-/// is above that floor, so the time since the backup is skipped at least. Must run before the entry advances the clock.
+/// Returns how many revisions a restore skips before its first entry. A large number would add up over restores, and
+/// take a cluster above the floor of a later one.
+pub fn offline_margin(rules: Rules) -> u64 {
+    if rules.revisions_skip_time_since_backup() { 1 } else { REVISION_MARGIN }
+}
+
+/// Skips to a floor that follows from the time, whichever backup was restored. A backup may be above that floor if a
+/// clock was wrong, so the time since the backup is skipped at least. Must run before the entry advances the clock.
 pub(crate) fn skip_time_since_backup(txn: &mut Txn<'_>, events: &mut Vec<Event>, at_ms: u64) -> io::Result<()> {
     // Every entry leaves a time for the next sweep, and only a restore resets it.
     let Some(clock) = CLOCK.get(txn, &())?.filter(|clock| clock.next_sweep_ms == 0) else { return Ok(()) };
     let at_ms = at_ms.min(TIME_MS_MAX);
-    let floor = at_ms * REVISIONS_PER_MS + MARGIN;
-    let since_backup = at_ms.saturating_sub(clock.now_ms) * REVISIONS_PER_MS;
+    let floor = at_ms * REVISIONS_PER_MS;
+    let since_backup = at_ms.checked_sub(clock.now_ms).map_or(REVISION_MARGIN, |ms| ms * REVISIONS_PER_MS);
     let margin = |current: u64| floor.saturating_sub(current).max(since_backup);
     if let Some(meta) = WORKER_META.get(txn, &())? {
         worker::skip_revisions(txn, margin(meta.revision))?;

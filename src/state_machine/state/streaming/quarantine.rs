@@ -29,6 +29,7 @@ const WOODPECKER_INFIX: &[u8] = b"/woodpecker/";
 const MAX_PREFIX_CANDIDATES: usize = 4;
 /// The key prefix of the streaming nodes' recovery state, under Milvus' root path.
 const RECOVERY_INFIX: &[u8] = b"/streamingnode-meta/";
+const CATALOG_INFIX: &str = "/meta/root-coord/";
 /// Exists during the quarantine. The value is the quarantine's duration in seconds.
 const KEY: &[u8] = b"roost/quarantine";
 /// Marks a restored cluster permanently. Once the quarantine has ended, the value is the timestamp of its end.
@@ -49,9 +50,15 @@ fn has_wals(read: &dyn Read) -> io::Result<bool> {
     Ok(is_below_root || keyspace::has_prefix(read, WOODPECKER_PREFIX.as_bytes())?)
 }
 
+/// Whether Milvus' own coordinator keeps its catalog here, so that Roost is only its etcd.
+fn has_catalog_of_milvus(read: &dyn Read) -> io::Result<bool> {
+    let Some(root) = worker::root(read)? else { return Ok(false) };
+    keyspace::has_prefix(read, format!("{root}{CATALOG_INFIX}").as_bytes())
+}
+
 /// Whether streaming nodes may have used the cluster. The first of them may have come only after the backup.
 fn may_have_streamed(read: &dyn Read) -> io::Result<bool> {
-    let expects_nodes = Rules::stored_in(read)?.quarantines_early_backups();
+    let expects_nodes = Rules::stored_in(read)?.quarantines_early_backups() && !has_catalog_of_milvus(read)?;
     Ok(expects_nodes || !pchannel::all(read)?.is_empty() || has_wals(read)?)
 }
 
