@@ -33,6 +33,9 @@ use tokio::runtime::Builder;
 use search::Search;
 use site::Programs;
 
+/// scripts/simulate tells a find from an error of this program by it.
+const EXIT_BROKEN_PROMISE: u8 = 3;
+
 /// Searches for faults of a cluster. scripts/simulate and scripts/chaos build all that it needs.
 #[derive(Debug, Parser)]
 #[command(name = "roost-chaos")]
@@ -94,7 +97,7 @@ async fn execute() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let failed = Search { options: &options.search, programs: &programs, data: &options.data }.run(seed).await?;
-    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_BROKEN_PROMISE) })
 }
 
 fn compile_shim(directory: &Path) -> Result<PathBuf> {
