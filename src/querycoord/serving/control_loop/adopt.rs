@@ -79,9 +79,11 @@ impl ControlLoop<'_> {
         if new.partitions != *before {
             state.awaited_version = new.version;
             state.interim = None;
-            // A partition that returns has missed changes since it was sent.
-            let added = || new.partitions.iter().filter(|id| before.binary_search(id).is_err());
-            state.sent.retain(|_, sent| !added().any(|id| sent.has_partition(*id)));
+            // A partition that returns has missed changes since it was sent, so no interim target may keep it.
+            let is_added = |id: &i64| new.has_partition(*id) && before.binary_search(id).is_err();
+            for sent in state.sent.values_mut().filter(|sent| sent.partitions.iter().any(is_added)) {
+                Arc::make_mut(sent).partitions.retain(|id| !is_added(id));
+            }
         }
         let is_urgent = state.changes.adopt(recorded, before, &new);
         for (job, ended) in mem::take(&mut state.imports) {

@@ -41,15 +41,23 @@ async fn partitions_come_and_go_without_losing_the_progress_of_a_longer_load() {
 async fn a_release_overtakes_the_load_of_another_partition_and_does_not_complete_it() {
     let fixture = Fixture::with_partition().await;
     fixture.raft.raise_apply_version(13);
+    let collection_id = fixture.collection.id;
+    // The partition returns before any delegator was told of its release.
+    let held = fixture.nodes.syncs.lock().await;
     fixture.run(create_partition(NAME, "large")).await;
-    let mut release = fixture.release_request();
-    release.partition_i_ds = vec![fixture.partition("large")];
-    fixture.querycoord.release_partitions_by_id(&context(release)).await.unwrap();
+    let large = fixture.partition("large");
+    let is_wanted = || fixture.querycoord.serving.cache.target(collection_id).unwrap().has_partition(large);
+    until("it is wanted", is_wanted).await;
+    let release = ReleasePartitions { collection_id, partitions: vec![large], ts: u64::MAX };
+    fixture.run(Command::Load(LoadCommand::ReleasePartitions(release))).await;
+    until("it is not wanted", || !is_wanted()).await;
     fixture.nodes.slow.lock().insert(1003);
     fixture.flush_into("large", SegmentLevel::L1, 1003, 100);
     let partition_names = vec!["large".to_owned()];
     let load = LoadPartitionsRequest { collection_name: NAME.into(), partition_names, ..Default::default() };
     fixture.querycoord.load_partitions(&context(load)).await.unwrap();
+    until("it is wanted again", is_wanted).await;
+    drop(held);
     until("its load runs", || fixture.was_requested(1003)).await;
 
     fixture.querycoord.release_partitions_by_id(&context(fixture.release_request())).await.unwrap();
