@@ -19,7 +19,7 @@ const NODE_FAILURES: [Kind; 11] =
 const WORKER_LOSSES: [Kind; 8] =
     [CrashWorker, StopWorker, PauseWorker, IsolateWorker, RejectChannels, TakeMemory, FillWorkerDisk, Withdrawn];
 /// With these, a worker keeps its session and what it has, but does not do its part.
-const WORKER_STALLS: [Kind; 5] = [UnreachableWorker, ClosedPort, MuteWal, KeepChannels, StuckLoads];
+const WORKER_STALLS: [Kind; 6] = [UnreachableWorker, ClosedPort, MuteWal, KeepChannels, LoseChannels, StuckLoads];
 
 pub struct Conditions {
     pub nodes: Vec<u8>,

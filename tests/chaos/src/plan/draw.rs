@@ -25,6 +25,9 @@ const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Expor
 const TROUBLED_WORKERS: [&[u8]; 6] =
     [&WORKERS, &STREAMING_NODES, &STREAMING_NODES, &QUERY_NODES, &DATA_NODES, &PROXIES];
 
+/// These do little alone. One of them may last for the whole run, so that all other troubles meet it.
+const BACKGROUNDS: [Kind; 4] = [Kind::FailReads, Kind::TimeOutProposals, Kind::KeepChannels, Kind::StuckLoads];
+
 /// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
 const TUNINGS: [&[(&str, &str)]; 8] = [
     &[("raft.snapshot_log_bytes", "65536"), ("raft.keep_log_bytes", "131072")],
@@ -171,6 +174,11 @@ impl Draw<'_> {
                 _ => self.rng.random_range(0.0..self.seconds),
             };
             troubles.push(self.trouble(kind, (at * 1e3).round() / 1e3, cluster.nodes, victim));
+        }
+        if let Some(kind) = BACKGROUNDS.choose(&mut self.rng).copied().filter(|kind| kinds.contains(kind))
+            && self.chance(0.7)
+        {
+            troubles.push(Trouble { lasts: self.seconds, ..self.trouble(kind, 0.0, cluster.nodes, victim) });
         }
         troubles.retain(|trouble| trouble.at < self.seconds);
         troubles.sort_by(|one, other| one.at.total_cmp(&other.at));

@@ -110,7 +110,7 @@ pub enum Kind {
     MuteWal,
     RejectChannels,
     KeepChannels,
-    /// Its WALs close, as after an error of the message queue.
+    /// Its WALs close after each this many seconds, as after an error of the message queue.
     LoseChannels,
     StuckLoads,
     /// Something else holds this percentage of it.
@@ -173,6 +173,7 @@ impl Kind {
             ClockDrift => Some((100.0, 500_000.0)),
             FailStore => Some((1.0, 100.0)),
             Reset => Some((0.01, 10.0)),
+            LoseChannels => Some((1.0, 30.0)),
             TakeMemory => Some((60.0, 100.0)),
             _ => None,
         }

@@ -34,6 +34,7 @@ pub async fn run(site: &Site, trouble: &Trouble, start: Instant, end: Instant) -
     let activity = async {
         match trouble.kind {
             Reset => reset_links(site, &rules, trouble.delay()).await?,
+            LoseChannels => lose_channels(site, trouble).await?,
             StallCalls => {
                 drop(futures::future::join_all(trouble.hits.iter().map(|node| stall_calls(site, *node))).await)
             }
@@ -118,7 +119,6 @@ fn impair_worker(trouble: &Trouble, worker: &mut WorkerFaults) {
         MuteWal => knobs.mute = true,
         RejectChannels => knobs.reject = StreamingCode::Inner.into(),
         KeepChannels => knobs.keeps_channels = true,
-        LoseChannels => knobs.loses_channels = true,
         StuckLoads => knobs.stuck_loads = true,
         TakeMemory => knobs.taken_memory_percent = knobs.taken_memory_percent.max(trouble.strength.ceil() as u32),
         FillWorkerDisk => knobs.full_disk = true,
@@ -153,6 +153,16 @@ async fn reset_links(site: &Site, rules: &[LinkRule], interval: Duration) -> Res
     loop {
         rules.iter().try_for_each(|rule| site.links.reset(rule.from, rule.to, rule.port))?;
         sleep(interval).await;
+    }
+}
+
+/// A node loses them at the moment at which its knob is set.
+async fn lose_channels(site: &Site, trouble: &Trouble) -> Result<()> {
+    loop {
+        for number in trouble.hits.clone() {
+            site.impair(move |faults| faults.worker(number).knobs.loses_channels = true).await?;
+        }
+        sleep(trouble.delay()).await;
     }
 }
 

@@ -130,7 +130,9 @@ impl Auditor<'_> {
     async fn audit_backups(&self) -> Outcome<()> {
         let roostctl = self.user.site.roostctl();
         let kept = async || -> Outcome<Vec<Value>> {
-            Ok(items(&roostctl.run("backup list").await?["backups"]).iter().map(|it| it["name"].clone()).collect())
+            let list = roostctl.run("backup list").await?;
+            // The old cluster may have removed an inherited one. Any other that is missing is a problem.
+            Ok(items(&list["backups"]).iter().filter(|it| it["missing"] != true).map(|it| it["name"].clone()).collect())
         };
         // The oldest one's files have been at risk for the longest time.
         let Some(name) = kept().await?.pop() else { return Ok(()) };

@@ -129,7 +129,9 @@ impl Session {
         let response = timeout(self.timeout, call(self.channels[used].clone(), request)).await;
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the client has given up")));
         let outcome = response.map_err(Failure::Grpc).and_then(|response| checked(response.into_inner()));
-        if outcome.is_err() || rand::random_bool(MOVE_PROBABILITY) {
+        // If repeated creations moved on too, a sequence of calls could end at the same dead node each time.
+        if outcome.as_ref().is_err_and(|failure| !failure.says("already exist")) || rand::random_bool(MOVE_PROBABILITY)
+        {
             self.current.set((used + 1) % self.channels.len());
         }
         outcome
