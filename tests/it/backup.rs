@@ -149,7 +149,15 @@ async fn a_failed_backup_is_shown_and_costs_no_good_one() {
     soon("the scratch folder is gone", async || (!scratch.exists()).then_some(())).await;
 
     let piece = dir.join(format!("{good}.000000.part"));
-    fs::write(&piece, [fs::read(&piece).unwrap(), vec![0]].concat()).unwrap();
+    let content = fs::read(&piece).unwrap();
+    // A store that cannot be read says nothing about the backup.
+    fs::remove_file(&piece).unwrap();
+    fs::create_dir(&piece).unwrap();
+    cluster.ctl(&["backup", "verify"]).await.fails_with(1, "Is a directory");
+    assert!(!cluster.ctl(&["backup", "list"]).await.ok().stdout.contains("failed its verification"));
+
+    fs::remove_dir(&piece).unwrap();
+    fs::write(&piece, [content, vec![0]].concat()).unwrap();
     cluster.ctl(&["backup", "verify"]).await.fails_with(1, "damaged");
     assert!(cluster.ctl(&["backup", "list"]).await.ok().stdout.contains("failed its verification"));
     wait_for_health(&cluster, "Degraded", "is damaged").await;

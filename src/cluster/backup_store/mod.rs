@@ -50,6 +50,23 @@ enum Backend {
     Bucket(StorageClient),
 }
 
+/// Why a backup could not be read or verified.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The backup, or a file that it needs, is missing or wrong.
+    #[error("{0}")]
+    Damaged(String),
+    /// The store or this machine has failed, which says nothing about the backup.
+    #[error("{0}")]
+    Inconclusive(String),
+}
+
+impl From<String> for ReadError {
+    fn from(reason: String) -> Self {
+        ReadError::Inconclusive(reason)
+    }
+}
+
 pub fn manifest_file(name: &str) -> String {
     format!("{name}.json")
 }
@@ -112,10 +129,11 @@ impl BackupStore {
     }
 
     /// Returns the manifest of a backup.
-    pub async fn backup(&self, name: &str) -> Result<Backup, String> {
-        let missing = || format!("there is no backup {} at {}", name.escape_debug(), self.url);
+    pub async fn backup(&self, name: &str) -> Result<Backup, ReadError> {
+        let missing = || ReadError::Damaged(format!("there is no backup {} at {}", name.escape_debug(), self.url));
         parse_name(name).ok_or_else(missing)?;
-        self.decode(name, &self.read(&manifest_file(name)).await?.ok_or_else(missing)?)
+        let manifest = self.read(&manifest_file(name)).await?.ok_or_else(missing)?;
+        self.decode(name, &manifest).map_err(ReadError::Damaged)
     }
 
     fn decode(&self, name: &str, manifest: &[u8]) -> Result<Backup, String> {
@@ -125,23 +143,24 @@ impl BackupStore {
     }
 
     /// Concatenates a backup's parts into a new file, and checks its size and checksum against the manifest.
-    pub async fn download(&self, backup: &Backup, file: &Path) -> Result<(), String> {
+    pub async fn download(&self, backup: &Backup, file: &Path) -> Result<(), ReadError> {
         let io_error = |error: io::Error| format!("{}: {error}", file.display());
         let mut out = tokio::fs::File::create_new(file).await.map_err(io_error)?;
         let mut hasher = blake3::Hasher::new();
         let mut bytes = 0;
         for name in (0..backup.pieces).map(|number| part_file(&backup.name, number)) {
-            let part = self.read(&name).await?.ok_or_else(|| self.format_error("read", &name, &"it is missing"))?;
+            let missing = || ReadError::Damaged(self.format_error("read", &name, &"it is missing"));
+            let part = self.read(&name).await?.ok_or_else(missing)?;
             hasher.update(&part);
             bytes += part.len() as u64;
             out.write_all(&part).await.map_err(io_error)?;
         }
         out.flush().await.map_err(io_error)?;
         if bytes == backup.bytes && hasher.finalize().to_hex().as_str() == backup.blake3 {
-            Ok(())
-        } else {
-            Err(format!("backup {} at {} is damaged: its pieces have another checksum", backup.name, self.url))
+            return Ok(());
         }
+        let reason = format!("backup {} at {} is damaged: its pieces have another checksum", backup.name, self.url);
+        Err(ReadError::Damaged(reason))
     }
 
     /// Writes the manifest, which completes the backup. It omits `open_ids`, the ids of segments still being written.

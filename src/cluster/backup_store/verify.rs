@@ -23,7 +23,7 @@ use roost_state_machine::state::{Roost, View};
 use tokio::sync::OwnedMutexGuard;
 
 use super::referenced_files::ReferencedFiles;
-use super::{BackupStore, run_blocking};
+use super::{BackupStore, ReadError, run_blocking};
 use crate::data_dir;
 use crate::restore::{RestoreOptions, restore};
 
@@ -74,11 +74,12 @@ pub async fn with_restored<T: Send + 'static>(
     backup: &Backup,
     scratch: ScratchDir,
     read: impl FnOnce(&dyn Read) -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, ReadError> {
     check_space(&scratch.dir, backup, config.storage.min_free_bytes)?;
     store.download(backup, &scratch.file()).await?;
     let result = read_restored(scratch.file(), scratch, read).await;
-    result.map_err(|reason| format!("backup {} cannot be restored: {reason}", backup.name))
+    // These very bytes were restored once before the backup was published.
+    result.map_err(|reason| ReadError::Inconclusive(format!("backup {} cannot be restored: {reason}", backup.name)))
 }
 
 /// Restores a snapshot file into the scratch directory, and runs `read` on the restored state.
@@ -113,7 +114,7 @@ pub async fn verify(
     store: &BackupStore,
     backup: &Backup,
     scratch: ScratchDir,
-) -> Result<Verification, String> {
+) -> Result<Verification, ReadError> {
     let dir = scratch.spill_dir();
     let files = with_restored(config, store, backup, scratch, move |read| StateFiles::collect(read, dir)).await?;
     Ok(Verification { name: backup.name.clone(), ..files.verify(config).await? })
@@ -137,7 +138,7 @@ impl StateFiles {
     }
 
     /// Looks for them in the object store.
-    pub async fn verify(self, config: &Config) -> Result<Verification, String> {
+    pub async fn verify(self, config: &Config) -> Result<Verification, ReadError> {
         if self.is_empty() {
             return Ok(self.report);
         }
@@ -161,7 +162,7 @@ async fn add_listed_files(
     objects: &StorageClient,
     manifests: Vec<ManifestFile>,
     files: &mut ReferencedFiles,
-) -> Result<u64, String> {
+) -> Result<u64, ReadError> {
     let read = |manifest: ManifestFile| async move { manifest.listed_files(objects).await };
     let mut lists = stream::iter(manifests).map(read).buffered(CONCURRENT_MANIFESTS);
     let mut count = 0;
@@ -169,7 +170,8 @@ async fn add_listed_files(
         let names = match list {
             // The manifest is among the referenced files, so it is reported with them.
             Err(ManifestError::Missing(_)) => continue,
-            list => list.map_err(|error| error.to_string())?,
+            Err(ManifestError::Store(reason)) => return Err(ReadError::Inconclusive(reason)),
+            list => list.map_err(|error| ReadError::Damaged(error.to_string()))?,
         };
         names.iter().try_for_each(|name| files.add(name)).map_err(|error| error.to_string())?;
         count += names.len() as u64;

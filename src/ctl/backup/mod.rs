@@ -135,8 +135,8 @@ fn client(channel: AuthChannel) -> BackupsClient<AuthChannel> {
     BackupsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
 }
 
-fn to_error(reason: String) -> CtlError {
-    CtlError::Failed(one_line(&reason))
+fn to_error(reason: impl ToString) -> CtlError {
+    CtlError::Failed(one_line(&reason.to_string()))
 }
 
 /// Makes an idempotent call and retries it until the timeout, so that it survives a node failure.
@@ -290,7 +290,7 @@ async fn check_files(
                  `roostctl backup verify NAME`, and name the one you mean"
             )));
         }
-        Err(reason) => warn(&format!("the files of backup {name} are not checked: {}", one_line(&reason))),
+        Err(error) => warn(&format!("the files of backup {name} are not checked: {}", one_line(&error.to_string()))),
     }
     Ok(())
 }

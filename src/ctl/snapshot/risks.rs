@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use roost_cluster::backup_store::{self, BackupStore, ScratchDir, StateFiles};
+use roost_cluster::backup_store::{self, BackupStore, ReadError, ScratchDir, StateFiles};
 use roost_config::Config;
 use roost_raft::kv::Read;
 use roost_state_machine::pb::common::SegmentState;
@@ -92,7 +92,7 @@ impl Content {
         }
         let missing = match config {
             Some(config) => self.files.verify(config).await.map(|report| report.missing_files),
-            None => Err("that needs --config".to_owned()),
+            None => Err(ReadError::Inconclusive("that needs --config".to_owned())),
         };
         match missing {
             Ok(0) => {}

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_cluster::backup_store::{BackupStore, SCRATCH_DIR};
+use roost_cluster::backup_store::{BackupStore, ReadError, SCRATCH_DIR};
 use roost_cluster::call_error::CallError;
 use roost_cluster::data_dir;
 use roost_cluster::leader::{Leader, LeaderTask};
@@ -37,6 +37,12 @@ pub(super) enum BackupError {
     Raft(#[from] CallError),
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<ReadError> for BackupError {
+    fn from(error: ReadError) -> Self {
+        BackupError::Failed(error.to_string())
+    }
 }
 
 impl From<String> for BackupError {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 use roost_admin::SnapshotSource;
-use roost_cluster::backup_store::{self, BackupStore, newest, verify};
+use roost_cluster::backup_store::{self, BackupStore, ReadError, newest, verify};
 use roost_cluster::testing::SoloRaftNode;
 use roost_state_machine::pb::store::{AccessRemoval, AccessRemovalPage, Backup, BackupBook, PChannel, PChannelState};
 
@@ -169,15 +169,18 @@ async fn pieces_are_joined_and_checked() {
     let piece = folder.join(backup_store::part_file(&row.name, 1));
     assert_eq!(piece.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     std::fs::write(&piece, "other").unwrap();
-    assert!(store.download(&row, &home.path().join("changed")).await.unwrap_err().contains("damaged"));
+    let changed = store.download(&row, &home.path().join("changed")).await;
+    assert!(matches!(changed, Err(ReadError::Damaged(reason)) if reason.contains("damaged")));
     std::fs::remove_file(&piece).unwrap();
-    assert!(store.download(&row, &home.path().join("short")).await.unwrap_err().contains("missing"));
+    let short = store.download(&row, &home.path().join("short")).await;
+    assert!(matches!(short, Err(ReadError::Damaged(reason)) if reason.contains("missing")));
     std::fs::write(folder.join(backup_store::manifest_file(&row.name)), "{").unwrap();
     assert_eq!(store.backups().await.unwrap().1.len(), 1);
 
     config.storage.min_free_bytes = u64::MAX;
     let scratch = ScratchDir::new(home.path().join(SCRATCH_DIR), None).unwrap();
-    assert!(verify(&config, &store, &row, scratch).await.unwrap_err().contains("free bytes"));
+    let without_space = verify(&config, &store, &row, scratch).await;
+    assert!(matches!(without_space, Err(ReadError::Inconclusive(reason)) if reason.contains("free bytes")));
     assert!(!home.path().join(SCRATCH_DIR).exists());
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use roost_cluster::backup_store::{BackupStore, verify};
+use roost_cluster::backup_store::{BackupStore, ReadError, verify};
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_state_machine::limits;
@@ -25,13 +25,14 @@ impl BackupService {
         let fault = match &result {
             Ok(Verification { missing_files: 0, .. }) => String::new(),
             Ok(found) => format!("the object store lacks {} of its {} files", found.missing_files, found.files),
-            Err(reason) => reason.clone(),
+            Err(ReadError::Damaged(reason)) => reason.clone(),
+            Err(ReadError::Inconclusive(reason)) => return Err(reason.clone()),
         };
         let call = Call { deadline: Instant::now() + limits::CALL_TIMEOUT_DEFAULT, ..call };
         if let Err(error) = self.record(&call, name, fault).await {
             tracing::warn!(?error, "could not record the verification of a backup");
         }
-        result
+        result.map_err(|error| error.to_string())
     }
 
     async fn record(&self, call: &Call, name: String, fault: String) -> Result<(), CallError> {
