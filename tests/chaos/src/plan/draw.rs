@@ -25,7 +25,7 @@ const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Expor
 const TROUBLED_WORKERS: [&[u8]; 6] =
     [&WORKERS, &STREAMING_NODES, &STREAMING_NODES, &QUERY_NODES, &DATA_NODES, &PROXIES];
 
-/// These do little alone. One of them may last for the whole run, so that all other troubles meet it.
+/// These do little alone. Each may last for the whole run, so that all other troubles meet it.
 const BACKGROUNDS: [Kind; 4] = [Kind::FailReads, Kind::TimeOutProposals, Kind::KeepChannels, Kind::StuckLoads];
 
 /// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
@@ -175,10 +175,10 @@ impl Draw<'_> {
             };
             troubles.push(self.trouble(kind, (at * 1e3).round() / 1e3, cluster.nodes, victim));
         }
-        if let Some(kind) = BACKGROUNDS.choose(&mut self.rng).copied().filter(|kind| kinds.contains(kind))
-            && self.chance(0.7)
-        {
-            troubles.push(Trouble { lasts: self.seconds, ..self.trouble(kind, 0.0, cluster.nodes, victim) });
+        for kind in BACKGROUNDS.into_iter().filter(|kind| kinds.contains(kind)) {
+            if self.chance(0.5) {
+                troubles.push(Trouble { lasts: self.seconds, ..self.trouble(kind, 0.0, cluster.nodes, victim) });
+            }
         }
         troubles.retain(|trouble| trouble.at < self.seconds);
         troubles.sort_by(|one, other| one.at.total_cmp(&other.at));
