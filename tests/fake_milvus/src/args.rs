@@ -93,7 +93,7 @@ pub struct Knobs {
     /// Assignments and appends take so much longer
     #[arg(long, value_name = "MS", default_value_t)]
     pub slow: u32,
-    /// Refuses assignments and new producers with this StreamingCode
+    /// Refuses assignments with this StreamingCode
     #[arg(long, value_name = "CODE", default_value_t)]
     pub reject: i32,
     /// How far it says that its logs are behind

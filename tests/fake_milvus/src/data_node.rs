@@ -1,7 +1,7 @@
 //! A simulated Milvus data node. Tasks of every type arrive through CreateTask and run immediately; QueryTask returns
 //! the stored result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -37,6 +37,8 @@ const SLOTS: i64 = 16;
 #[derive(Default)]
 pub struct TaskResults {
     by_id: Mutex<BTreeMap<(String, String), TaskResult>>,
+    /// A task counts as running until its result is first fetched. An ended one holds no slot, even before its drop.
+    running: Mutex<BTreeSet<(String, String)>>,
 }
 
 /// The result that QueryTask returns.
@@ -102,6 +104,7 @@ impl NodeService {
         if !result.reason.is_empty() {
             tracing::warn!(kind, id, reason = result.reason, "a task failed");
         }
+        tasks.running.lock().insert((kind.clone(), id.clone()));
         by_id.insert((kind, id), result);
         Ok(())
     }
@@ -133,13 +136,12 @@ impl IndexNode for NodeService {
                 payload: Vec::new(),
                 properties: [("task_state".to_owned(), "JobStateInProgress".to_owned())].into(),
             },
-            Some(result) => QueryTaskResponse {
-                status: Some(ok_status()),
-                payload: result.payload.clone(),
-                properties: [("task_state", result.state), ("task_reason", &result.reason)]
-                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                    .into(),
-            },
+            Some(result) => {
+                tasks.running.lock().remove(&key);
+                let properties = [("task_state", result.state), ("task_reason", &result.reason)];
+                let properties = properties.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+                QueryTaskResponse { status: Some(ok_status()), payload: result.payload.clone(), properties }
+            }
             // The task was lost in a restart. A lost compaction is reported as failed.
             None if key.0 == "Compaction" => work::lost_plan(&key.1),
             None => QueryTaskResponse {
@@ -160,6 +162,7 @@ impl IndexNode for NodeService {
                 by_id.remove(&("PreImport".to_owned(), id.clone()));
             }
             by_id.remove(&(kind, id));
+            tasks.running.lock().retain(|key| by_id.contains_key(key));
         }
         Ok(Response::new(ok_status()))
     }
@@ -189,7 +192,7 @@ impl DataNode for NodeService {
 
     async fn query_slot(&self, request: Request<QuerySlotRequest>) -> RpcResult<QuerySlotResponse> {
         let tasks = self.tasks(&request).await?;
-        let running = i64::try_from(tasks.by_id.lock().len()).unwrap_or(SLOTS);
+        let running = i64::try_from(tasks.running.lock().len()).unwrap_or(SLOTS);
         Ok(Response::new(QuerySlotResponse { status: Some(ok_status()), available_slots: (SLOTS - running).max(0) }))
     }
 }

@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::appends::PendingAppends;
 use super::channels::OpenChannel;
 use super::consume::ConsumeSession;
-use super::manager::{check_injected_error, check_target};
+use super::manager::check_target;
 use super::message;
 use super::node::Node;
 use super::shards::WalOwner;
@@ -61,7 +61,6 @@ impl HandlerService {
     /// Returns the open pchannel that a new stream refers to.
     async fn pchannel(&self, metadata: &MetadataMap, info: Option<PChannelInfo>) -> Result<Arc<OpenChannel>, Status> {
         self.node.inject_delay().await;
-        check_injected_error(&self.node)?;
         let info = info.ok_or_else(|| streaming_status(StreamingCode::InvaildArgument, "no pchannel"))?;
         Ok(check_target(&self.node, metadata)?.get(&info)?)
     }

@@ -65,7 +65,7 @@ impl From<WalError> for Status {
 }
 
 /// Fails with the code in the `reject` knob, if one is set.
-pub fn check_injected_error(node: &Node) -> Result<(), Status> {
+fn check_injected_error(node: &Node) -> Result<(), Status> {
     match node.knobs().reject() {
         StreamingCode::Ok => Ok(()),
         code => Err(streaming_status(code, "the simulated node was told to reject")),
