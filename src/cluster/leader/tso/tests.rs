@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use roost_state_machine::limits;
-use roost_state_machine::state::{AllocId, Command, Reply, RequestId};
+use roost_state_machine::pb::etcd::api::PutRequest;
+use roost_state_machine::state::streaming::quarantine;
+use roost_state_machine::state::{AllocId, Command, Reply, RequestId, keyspace};
 
 use super::window::WindowExhausted;
 use super::*;
@@ -19,7 +21,7 @@ use crate::leader::clock::fake::FakeClock;
 use crate::leader::{self, LeaderTask};
 use crate::proposer::Proposer;
 use crate::raft_node::{RaftNode, RaftNodeError};
-use crate::testing::SoloRaftNode;
+use crate::testing::{SoloRaftNode, eventually};
 
 const WINDOW_MS: u64 = 3000;
 const START_MS: u64 = 1_700_000_000_000;
@@ -237,6 +239,26 @@ async fn a_leader_that_was_deposed_while_it_allocated_does_not_answer() {
     );
     let first = new.oracle.allocate(1, deadline()).await.unwrap();
     assert!(physical_ms(first) >= START_MS + WINDOW_MS, "the new leader starts above all that the old one could serve");
+}
+
+#[tokio::test]
+async fn a_restored_cluster_begins_above_an_old_one_that_has_just_changed_its_leader() {
+    let old = node(SoloRaftNode::new(), START_MS);
+    let mut last = 0;
+    for term in 1..=3 {
+        old.raft.lead(term);
+        assert!(eventually(async || old.oracle.window().is_some_and(|window| window.term() == term)).await);
+        last = old.oracle.allocate(1, deadline()).await.unwrap();
+    }
+    let restored = node(SoloRaftNode::new(), START_MS);
+    let put = PutRequest { key: b"woodpecker/logs/dml_0".to_vec(), ..PutRequest::default() };
+    restored.raft.write(|txn| {
+        keyspace::put_all(txn, &mut Vec::new(), 0, vec![put]).unwrap();
+        quarantine::begin(txn).unwrap();
+        Vec::new()
+    });
+    restored.raft.lead(1);
+    assert!(restored.oracle.allocate(1, deadline()).await.unwrap() > last);
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use roost_state_machine::limits;
 use roost_state_machine::pb::tso::ClockRequest;
 use roost_state_machine::pb::tso::timestamp_client::TimestampClient;
 use roost_state_machine::state::cluster::migration;
+use roost_state_machine::state::streaming::quarantine;
 use roost_state_machine::state::{ExtendTso, RewindClock};
 use tokio::time::Instant;
 
@@ -28,6 +29,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(320);
 /// The largest extension, in windows, that only needs to be committed. A larger one must also be applied before use.
 const STEP_WINDOWS_MAX: u64 = 4;
+/// Ten of the default windows, and less than the tolerated skew of the clocks.
+const HEAD_START_MAX: Duration = Duration::from_secs(30);
 /// Interval between two clock checks while this node's clock stays suspect.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -145,7 +148,8 @@ impl WindowExtender {
             return std::future::pending().await;
         }
         let reused = injected_bug::is_active("reuse-tso-window");
-        let from_ms = self.oracle.clock.now_ms().max(if reused { 0 } else { found_ms });
+        let earliest_ms = self.oracle.clock.now_ms().saturating_add(head_start_ms(leader)?);
+        let from_ms = earliest_ms.max(if reused { 0 } else { found_ms });
         let committed_ms = self.propose_bound(leader, from_ms + self.oracle.window_ms).await?;
         let window = Arc::new(TsoWindow::new(leader.term(), from_ms, committed_ms));
         self.oracle.open(window.clone());
@@ -210,6 +214,13 @@ impl WindowExtender {
         }
         Ok(())
     }
+}
+
+/// Each election put the old cluster's timestamps up to a window ahead of the clock, so those of a restored cluster
+/// begin further ahead. The clock catches up while the quarantine lasts.
+fn head_start_ms(leader: &Leader) -> Result<u64, ExtendError> {
+    let quarantine = quarantine::duration(leader.view()?.as_ref())?.unwrap_or_default();
+    Ok(quarantine.min(HEAD_START_MAX).as_secs() * 1000)
 }
 
 fn extend_command(bound_ms: u64) -> ExtendTso {
