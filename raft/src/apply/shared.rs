@@ -101,17 +101,14 @@ impl StateView {
 
 impl Read for StateView {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        failpoint::probe(failpoint::Step::ReadTables)?;
         self.rows.get(space, key)
     }
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
-        failpoint::probe(failpoint::Step::ReadTables)?;
         self.rows.scan(space, range, reverse, visit)
     }
 
     fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visitor<'_>) -> io::Result<()> {
-        failpoint::probe(failpoint::Step::ReadTables)?;
         self.rows.scan_uncached(space, range, visit)
     }
 }

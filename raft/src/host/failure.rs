@@ -64,6 +64,17 @@ impl<M: Machine> RaftNode<M> {
         }
     }
 
+    /// Stops this node after any failed read. Its watches, caches and loops may have missed a change, and only a
+    /// restart builds them all again.
+    pub(super) fn check_reads(&self) {
+        // Damage is recorded before the failed read, and must decide how the node ends.
+        let failed_read = self.shared.engine.failed_read();
+        self.check_damage();
+        if let Some(error) = failed_read {
+            self.fail(&format!("the tables could not be read: {error}"));
+        }
+    }
+
     /// Returns why a restart would not help, if the node has failed for such a reason.
     pub fn disk_fault(&self) -> Option<DiskFault> {
         self.disk_fault.get().copied()

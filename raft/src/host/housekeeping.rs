@@ -44,8 +44,8 @@ pub(super) async fn run<M: Machine>(task: Housekeeping<M>) {
     let mut warnings = WarningLimiter::default();
     let mut alarm_raised_at = None;
     while failure.borrow().is_none() {
-        // Check for corruption first, because the other checks read from the disk.
-        task.node.check_damage();
+        // This comes first, because the other checks read from the disk.
+        task.node.check_reads();
         task.check_environment(&mut warnings);
         task.update_space_alarm(&mut alarm_raised_at).await;
         // A failing check must not prevent the others.

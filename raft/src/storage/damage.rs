@@ -5,11 +5,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use rustix::io::Errno;
 
-use crate::injected_bug;
+use crate::{failpoint, injected_bug};
 
 /// The errors with which Linux reports an unreadable sector or a file system checksum mismatch. The last two are
 /// EFSBADCRC and EFSCORRUPTED in ext4 and XFS.
@@ -93,22 +93,36 @@ fn strerror(errno: Errno) -> String {
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-/// The first corruption error that an open database has hit. Clones share it.
-#[derive(Clone, Default)]
-pub(super) struct FirstDamage(Arc<OnceLock<String>>);
+/// The first errors that an open database has hit.
+#[derive(Default)]
+pub(super) struct FirstErrors {
+    pub damage: OnceLock<String>,
+    pub failed_read: OnceLock<String>,
+}
 
-impl FirstDamage {
+impl FirstErrors {
     /// Converts a RocksDB error, and remembers it if it is the first corruption error.
     pub fn record(&self, error: &rocksdb::Error) -> io::Error {
         let error = from_rocksdb(error.as_ref());
         if is_damage(&error) {
-            self.0.get_or_init(|| error.to_string());
+            self.damage.get_or_init(|| error.to_string());
         }
         error
     }
 
-    pub fn get(&self) -> Option<String> {
-        self.0.get().cloned()
+    pub fn record_read(&self, error: &rocksdb::Error) -> io::Error {
+        let error = self.record(error);
+        self.note_failed_read(&error);
+        error
+    }
+
+    /// Fails if a test wants this read to fail.
+    pub fn probe_read(&self) -> io::Result<()> {
+        failpoint::probe(failpoint::Step::ReadTables).inspect_err(|error| self.note_failed_read(error))
+    }
+
+    fn note_failed_read(&self, error: &io::Error) {
+        self.failed_read.get_or_init(|| error.to_string());
     }
 }
 

@@ -34,6 +34,11 @@ pub trait Engine: Read + 'static {
         None
     }
 
+    /// Returns the first error of a read, whatever its cause.
+    fn failed_read(&self) -> Option<String> {
+        None
+    }
+
     /// Returns whether writes are being delayed because compaction is behind.
     fn is_stalled(&self) -> bool;
 }

@@ -20,7 +20,7 @@ use rocksdb::{
     WriteOptions,
 };
 
-use super::damage::{self, FirstDamage};
+use super::damage::{self, FirstErrors};
 use super::engine::Engine;
 use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 
@@ -56,7 +56,7 @@ pub struct RocksEngine {
     read_options: Arc<ReadOptions>,
     /// Readers share this view until the next write, because creating or releasing a snapshot takes the DB mutex.
     last_view: Arc<Mutex<Option<Arc<PinnedView>>>>,
-    damage: FirstDamage,
+    errors: Arc<FirstErrors>,
 }
 
 /// RocksDB is compiled to use SSE 4.2 and PCLMUL (`.cargo/config.toml`), and would crash on a CPU without them.
@@ -126,14 +126,14 @@ impl RocksEngine {
             db: Arc::new(db),
             read_options: Arc::default(),
             last_view: Arc::default(),
-            damage: FirstDamage::default(),
+            errors: Arc::default(),
         })
     }
 
     fn last_key(&self, space: Space) -> io::Result<Option<Vec<u8>>> {
         let mut rows = self.db.raw_iterator_cf(&self.family(space)?);
         rows.seek_to_last();
-        rows.status().map_err(|error| self.damage.record(&error))?;
+        rows.status().map_err(|error| self.errors.record_read(&error))?;
         Ok(rows.key().map(<[u8]>::to_vec))
     }
 
@@ -171,7 +171,7 @@ fn scan_iter(
     mut rows: DBRawIteratorWithThreadMode<'_, Db>,
     reverse: bool,
     visit: &mut Visitor<'_>,
-    damage: &FirstDamage,
+    errors: &FirstErrors,
 ) -> io::Result<()> {
     if reverse {
         rows.seek_to_last()
@@ -184,18 +184,18 @@ fn scan_iter(
         }
         if reverse { rows.prev() } else { rows.next() }
     }
-    rows.status().map_err(|error| damage.record(&error))
+    rows.status().map_err(|error| errors.record_read(&error))
 }
 
 impl Read for RocksEngine {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let row = self.db.get_pinned_cf_opt(&self.family(space)?, key, &self.read_options);
-        let row = row.map_err(|error| self.damage.record(&error))?;
+        let row = row.map_err(|error| self.errors.record_read(&error))?;
         Ok(row.map(|row| row.to_vec()))
     }
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
-        scan_iter(self.db.raw_iterator_cf_opt(&self.family(space)?, scan_options(range)), reverse, visit, &self.damage)
+        scan_iter(self.db.raw_iterator_cf_opt(&self.family(space)?, scan_options(range)), reverse, visit, &self.errors)
     }
 }
 
@@ -227,7 +227,7 @@ impl Engine for RocksEngine {
         let mut options = WriteOptions::default();
         options.set_sync(false);
         // Once a compaction has hit corruption, all later writes fail with that error.
-        self.db.write_opt(rows, &options).map_err(|error| self.damage.record(&error))
+        self.db.write_opt(rows, &options).map_err(|error| self.errors.record(&error))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -239,7 +239,7 @@ impl Engine for RocksEngine {
         if let Some(view) = self.last_view.lock().as_ref().filter(|view| view.sequence >= sequence) {
             return view.clone();
         }
-        let view = Arc::new(PinnedView::new(self.db.clone(), self.damage.clone()));
+        let view = Arc::new(PinnedView::new(self.db.clone(), self.errors.clone()));
         // Keep the old view in a variable, so that it is dropped after the lock is released.
         let _outdated = self.last_view.lock().replace(view.clone());
         view
@@ -264,7 +264,11 @@ impl Engine for RocksEngine {
     }
 
     fn damage(&self) -> Option<String> {
-        self.damage.get()
+        self.errors.damage.get().cloned()
+    }
+
+    fn failed_read(&self) -> Option<String> {
+        self.errors.failed_read.get().cloned()
     }
 
     fn is_stalled(&self) -> bool {
@@ -282,12 +286,12 @@ struct PinnedView {
     sequence: u64,
     /// Refers to the snapshot.
     read_options: ReadOptions,
-    damage: FirstDamage,
+    errors: Arc<FirstErrors>,
 }
 
 #[allow(unsafe_code, reason = "RocksDB's snapshot borrows its database; here they live and die together")]
 impl PinnedView {
-    fn new(db: Arc<Db>, damage: FirstDamage) -> Self {
+    fn new(db: Arc<Db>, errors: Arc<FirstErrors>) -> Self {
         let sequence = db.latest_sequence_number();
         let snapshot = db.snapshot();
         // SAFETY: the snapshot borrows the heap allocation behind `db`, which this value keeps alive and never moves;
@@ -297,7 +301,7 @@ impl PinnedView {
         };
         let mut read_options = ReadOptions::default();
         read_options.set_snapshot(&snapshot);
-        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, sequence, read_options, damage }
+        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, sequence, read_options, errors }
     }
 }
 
@@ -311,23 +315,26 @@ impl Drop for PinnedView {
 
 impl Read for PinnedView {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.errors.probe_read()?;
         self.db
             .get_cf_opt(&family(&self.db, space)?, key, &self.read_options)
-            .map_err(|error| self.damage.record(&error))
+            .map_err(|error| self.errors.record_read(&error))
     }
 
     fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
+        self.errors.probe_read()?;
         scan_iter(
             self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, scan_options(range)),
             reverse,
             visit,
-            &self.damage,
+            &self.errors,
         )
     }
 
     fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visitor<'_>) -> io::Result<()> {
+        self.errors.probe_read()?;
         let mut options = scan_options(range);
         options.fill_cache(false);
-        scan_iter(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, options), false, visit, &self.damage)
+        scan_iter(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, options), false, visit, &self.errors)
     }
 }

@@ -13,8 +13,20 @@ use crate::plan::{
 const TIMELY_DELAY: Duration = Duration::from_millis(50);
 /// With more timeouts of a million proposals, all attempts of a user may fail.
 const BEARABLE_TIMEOUTS_PPM: f64 = 100_000.0;
-const NODE_FAILURES: [Kind; 11] =
-    [Kill, Stop, PowerLoss, PowerLossAtWrite, Freeze, Suspend, FailSync, FailWrites, HangDisk, FillDisk, OtherSetting];
+const NODE_FAILURES: [Kind; 12] = [
+    Kill,
+    Stop,
+    PowerLoss,
+    PowerLossAtWrite,
+    Freeze,
+    Suspend,
+    FailReads,
+    FailSync,
+    FailWrites,
+    HangDisk,
+    FillDisk,
+    OtherSetting,
+];
 /// Another worker can take over from one with these.
 const WORKER_LOSSES: [Kind; 8] =
     [CrashWorker, StopWorker, PauseWorker, IsolateWorker, RejectChannels, TakeMemory, FillWorkerDisk, Withdrawn];
@@ -81,11 +93,10 @@ impl Conditions {
             // A new cluster waits for all its nodes, and a returning node must reach the leader.
             return self.active().all(|trouble| trouble.kind.may_cost_disk() || trouble.kind == Handover);
         }
-        // A leader stays in office although its reads or its proposals fail.
+        // A leader stays in office although its proposals fail.
         let times_out =
             |trouble: &Trouble| trouble.kind == TimeOutProposals && trouble.strength > BEARABLE_TIMEOUTS_PPM;
-        let may_fail = has(&[FailReads]) || self.active().any(times_out);
-        if !self.have_quorum() || may_fail || (needs_store(work) && has(&[FailStore, HangStore])) {
+        if !self.have_quorum() || self.active().any(times_out) || (needs_store(work) && has(&[FailStore, HangStore])) {
             return false;
         }
         let needed: &[&[u8]] = match work {
