@@ -18,6 +18,8 @@ use super::invalidation::{Invalidation, StaleMeta, Urgency};
 
 /// Maximum number of barrier requests that may be queued for the proxy task.
 const BARRIER_REQUESTS_MAX: usize = 8192;
+/// Stands for the proxies until a new leader has read their sessions.
+const UNKNOWN_PROXY: i64 = 0;
 
 /// A proxy's status for operators.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,6 +42,9 @@ pub(super) type BarrierRequest = oneshot::Sender<Vec<InvalidationBarrier>>;
 #[derive(Default)]
 pub struct ProxyRegistry {
     connections: Mutex<Vec<Arc<ProxyConnection>>>,
+    /// The proxy that counts as lagging while none can be asked. It outlasts the term, because the end of a term
+    /// confirms nothing.
+    first_id: Mutex<Option<i64>>,
     /// The channel to the proxy task, while this node is the leader.
     requests: Mutex<Option<mpsc::Sender<BarrierRequest>>>,
 }
@@ -87,11 +92,11 @@ impl ProxyRegistry {
     /// Returns `None` on success, or the id of a lagging proxy if the deadline expires first.
     pub async fn wait_and_find_lagging(&self, deadline: Instant) -> Option<i64> {
         let _phase = trace::enter(CallPhase::ProxyCaches);
-        let first_id = self.connections.lock().first()?.session.id;
-        let requests = self.requests.lock().clone()?;
+        let first_id = (*self.first_id.lock())?;
+        let requests = self.requests.lock().clone();
         let (tx, rx) = oneshot::channel();
         let round_trip = async {
-            requests.send(tx).await.ok()?;
+            requests?.send(tx).await.ok()?;
             rx.await.ok()
         };
         let Ok(Some(barrier)) = tokio::time::timeout_at(deadline.into(), round_trip).await else {
@@ -105,6 +110,7 @@ impl ProxyRegistry {
     pub(super) fn open(&self) -> mpsc::Receiver<BarrierRequest> {
         let (sender, requests) = mpsc::channel(BARRIER_REQUESTS_MAX);
         *self.requests.lock() = Some(sender);
+        *self.first_id.lock() = Some(UNKNOWN_PROXY);
         requests
     }
 
@@ -114,6 +120,27 @@ impl ProxyRegistry {
     }
 
     pub(super) fn set_connections(&self, connections: Vec<Arc<ProxyConnection>>) {
+        *self.first_id.lock() = connections.first().map(|conn| conn.session.id);
         *self.connections.lock() = connections;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::nodes::proxy::ProxySession;
+
+    #[tokio::test]
+    async fn nothing_is_confirmed_before_the_sessions_are_read_or_after_the_term() {
+        let registry = ProxyRegistry::default();
+        let _requests = registry.open();
+        assert_eq!(registry.wait_and_find_lagging(Instant::now()).await, Some(UNKNOWN_PROXY));
+        registry.set_connections(Vec::new());
+        assert_eq!(registry.wait_and_find_lagging(Instant::now()).await, None);
+        let session =
+            ProxySession { id: 7, address: String::new(), version: String::new(), create_revision: 1, lease: 1 };
+        registry.set_connections(vec![ProxyConnection::new(session)]);
+        registry.close();
+        assert_eq!(registry.wait_and_find_lagging(Instant::now()).await, Some(7));
     }
 }
