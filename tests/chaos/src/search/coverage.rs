@@ -31,7 +31,9 @@ impl Coverage {
             return fs::read_dir(path)?.try_for_each(|entry| self.find_branches(&entry?.path()));
         }
         if path.extension().is_some_and(|extension| extension == "rs") {
-            self.branches.extend(messages(&fs::read_to_string(path)?).map(|message| (message.to_owned(), 0)));
+            let source = fs::read_to_string(path)?;
+            let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            self.branches.extend(messages(product).map(|message| (message.to_owned(), 0)));
         }
         Ok(())
     }
@@ -46,14 +48,16 @@ impl Coverage {
     }
 
     /// `done` counts what the users have achieved.
-    pub fn report(&self, file: &Path, done: &BTreeMap<String, u64>) -> Result<()> {
+    pub fn save(&self, file: &Path, done: &BTreeMap<String, u64>) -> Result<()> {
         let lines =
             done.iter().chain(&self.problems).chain(&self.branches).map(|(name, runs)| format!("{runs:6} {name}\n"));
-        fs::write(file, lines.collect::<String>())?;
+        Ok(fs::write(file, lines.collect::<String>())?)
+    }
+
+    pub fn summary(&self) -> String {
         let [problems, branches] = [&self.problems, &self.branches]
             .map(|counts| format!("{} of {}", counts.values().filter(|runs| **runs > 0).count(), counts.len()));
-        println!("reached {problems} problems and {branches} rare branches; see {}", file.display());
-        Ok(())
+        format!("reached {problems} problems and {branches} rare branches")
     }
 }
 

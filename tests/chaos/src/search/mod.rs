@@ -98,6 +98,7 @@ impl Search<'_> {
         let execute = async |(name, seed, plan)| (self.execute(seed, &plan).await, name, seed, plan);
         let mut runs = stream::iter(plans).map(execute).buffer_unordered(jobs);
         let mut coverage = Coverage::from_sources()?;
+        let coverage_file = self.data.join(format!("roost-coverage-{}.txt", std::process::id()));
         let mut done = BTreeMap::<String, u64>::new();
         let mut lasted = Vec::new();
         let mut failures = Vec::new();
@@ -115,10 +116,11 @@ impl Search<'_> {
             for (what, count) in outcome.done {
                 *done.entry(what).or_default() += count;
             }
+            coverage.save(&coverage_file, &done)?;
             failures.extend(outcome.failure.map(|failure| (seed, plan, failure)));
         }
         drop(runs);
-        coverage.report(&self.data.join(format!("roost-coverage-{}.txt", std::process::id())), &done)?;
+        println!("{}; see {}", coverage.summary(), coverage_file.display());
         let total: Duration = lasted.iter().sum();
         println!(
             "{} of {} runs failed; their {total:.0?} took {:.0?}",
