@@ -1,5 +1,6 @@
 //! Flushes all collections, so that the files of a backup have every write that was acknowledged before it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -19,11 +20,32 @@ use super::task::BackupError;
 
 /// Most flushes only wait for the next sync of their WAL and for a checkpoint, which they share.
 const CONCURRENT_FLUSHES: usize = 256;
+/// A backup must end although collections keep coming.
+const ROUNDS_MAX: u32 = 4;
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl BackupContext {
+    /// Returns why the backup in progress is incomplete, or an empty text. Later rounds flush the collections that have
+    /// appeared meanwhile, because one without a cut cannot be reopened after a restore.
+    pub(super) async fn flush_all(&self, leader: &Leader) -> Result<String, BackupError> {
+        let mut known = BTreeSet::new();
+        for round in 0..ROUNDS_MAX {
+            let mut collections = leader.read(read_collections).await.map_err(|error| error.to_string())?;
+            collections.retain(|(_, row)| known.insert(row.vchannels.clone()));
+            if round > 0 && collections.is_empty() {
+                break;
+            }
+            let unflushed = self.flush(leader, collections).await?;
+            self.wait_for_drops(leader).await?;
+            if !unflushed.is_empty() {
+                return Ok(unflushed);
+            }
+        }
+        Ok(String::new())
+    }
+
     /// Waits for the flushes of earlier drops. One that is unfinished in the backup is incomplete after a restore.
-    pub(super) async fn wait_for_drops(&self, leader: &Leader) -> Result<(), BackupError> {
+    async fn wait_for_drops(&self, leader: &Leader) -> Result<(), BackupError> {
         let deadline = Instant::now() + Duration::from_millis(self.live_config.get().backup.flush_timeout_ms);
         let wait = async {
             let ids = closing::collection_ids(leader.view()?.as_ref())?;
@@ -38,10 +60,13 @@ impl BackupContext {
         Ok(())
     }
 
-    /// Returns why the backup in progress is incomplete, or an empty text.
-    pub(super) async fn flush_all(&self, leader: &Leader) -> Result<String, BackupError> {
+    /// Records the cuts. Returns why some collections were not flushed, or an empty text.
+    async fn flush(
+        &self,
+        leader: &Leader,
+        collections: Vec<(String, store::Collection)>,
+    ) -> Result<String, BackupError> {
         let Some(datacoord) = self.datacoord.get() else { return Ok(String::new()) };
-        let collections = leader.read(read_collections).await.map_err(|error| error.to_string())?;
         let total = collections.len();
         if total == 0 {
             return Ok(String::new());

@@ -47,7 +47,6 @@ impl BackupContext {
             None => None,
         };
         let unflushed = self.flush_all(leader).await?;
-        self.wait_for_drops(leader).await?;
         if !unflushed.is_empty() {
             tracing::warn!(name = row.name, reason = unflushed, "a backup is incomplete");
         }

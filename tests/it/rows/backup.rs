@@ -229,6 +229,31 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_collection_that_was_created_during_the_backup_returns_writable() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut env = TestEnv::start_with(settings(dir.path(), 2), 5).await;
+    let client = env.client();
+    env.set_role_power("streamingnode", Power::Paused).await;
+    let create_during_flush = async {
+        eventually("the backup has begun", TIMEOUT, async || fs::read_dir(dir.path()).ok()?.next().map(drop)).await;
+        let resume = async {
+            eventually("it is created", TIMEOUT, async || client.describe("late").await.ok()).await;
+            env.set_role_power("streamingnode", Power::Running).await;
+        };
+        tokio::join!(client.create("late"), resume).0.unwrap();
+    };
+    let (backup, ()) = tokio::join!(env.ctl("backup now"), create_during_flush);
+    assert!(backup["unflushed"].is_null(), "{backup}");
+    client.remove("late").await.unwrap();
+    env.cluster.wait_for_broadcasts().await;
+
+    env.restore_backup(&[]).await;
+    env.power_all(Power::Running).await;
+    env.wait_until_reopened().await;
+    env.client().describe("late").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_incomplete_backup_needs_consent_and_leaves_a_dropped_collection_to_the_operator() {
     let dir = tempfile::tempdir().unwrap();
     let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
