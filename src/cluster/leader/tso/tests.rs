@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use roost_state_machine::limits;
-use roost_state_machine::pb::etcd::api::PutRequest;
 use roost_state_machine::state::streaming::quarantine;
-use roost_state_machine::state::{AllocId, Command, Reply, RequestId, keyspace};
+use roost_state_machine::state::{AllocId, Command, Reply, RequestId};
 
 use super::window::WindowExhausted;
 use super::*;
@@ -251,9 +250,8 @@ async fn a_restored_cluster_begins_above_an_old_one_that_has_just_changed_its_le
         last = old.oracle.allocate(1, deadline()).await.unwrap();
     }
     let restored = node(SoloRaftNode::new(), START_MS);
-    let put = PutRequest { key: b"woodpecker/logs/dml_0".to_vec(), ..PutRequest::default() };
+    restored.raft.raise_apply_version(13);
     restored.raft.write(|txn| {
-        keyspace::put_all(txn, &mut Vec::new(), 0, vec![put]).unwrap();
         quarantine::begin(txn).unwrap();
         Vec::new()
     });
