@@ -21,27 +21,23 @@ use super::task::BackupError;
 /// Most flushes only wait for the next sync of their WAL and for a checkpoint, which they share.
 const CONCURRENT_FLUSHES: usize = 256;
 /// A backup must end although collections keep coming.
-const ROUNDS_MAX: u32 = 4;
+const LATE_ROUNDS_MAX: u32 = 3;
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl BackupContext {
-    /// Returns why the backup in progress is incomplete, or an empty text. Later rounds flush the collections that have
-    /// appeared meanwhile, because one without a cut cannot be reopened after a restore.
+    /// Returns why the backup in progress is incomplete, or an empty text.
     pub(super) async fn flush_all(&self, leader: &Leader) -> Result<String, BackupError> {
         let mut known = BTreeSet::new();
-        for round in 0..ROUNDS_MAX {
-            let mut collections = leader.read(read_collections).await.map_err(|error| error.to_string())?;
-            collections.retain(|(_, row)| known.insert(row.vchannels.clone()));
-            if round > 0 && collections.is_empty() {
+        let unflushed = self.flush(leader, read_new_collections(leader, &mut known).await?).await?;
+        self.wait_for_drops(leader).await?;
+        // The backup owes no write of a collection that has appeared meanwhile, but a restore needs its cut.
+        for _ in 0..LATE_ROUNDS_MAX {
+            let late = read_new_collections(leader, &mut known).await?;
+            if late.is_empty() || !self.flush(leader, late).await?.is_empty() {
                 break;
             }
-            let unflushed = self.flush(leader, collections).await?;
-            self.wait_for_drops(leader).await?;
-            if !unflushed.is_empty() {
-                return Ok(unflushed);
-            }
         }
-        Ok(String::new())
+        Ok(unflushed)
     }
 
     /// Waits for the flushes of earlier drops. One that is unfinished in the backup is incomplete after a restore.
@@ -103,6 +99,16 @@ impl BackupContext {
             |first: &String| format!("{} of {total} collections were not flushed, such as {first}", failures.len());
         Ok(failures.first().map(describe).unwrap_or_default())
     }
+}
+
+/// Returns the collections whose vchannels are not `known`, and adds those.
+async fn read_new_collections(
+    leader: &Leader,
+    known: &mut BTreeSet<Vec<String>>,
+) -> Result<Vec<(String, store::Collection)>, BackupError> {
+    let mut collections = leader.read(read_collections).await.map_err(|error| error.to_string())?;
+    collections.retain(|(_, row)| known.insert(row.vchannels.clone()));
+    Ok(collections)
 }
 
 /// Returns the collections that may have buffered writes, with their qualified names. Schemas are large, and left out.
