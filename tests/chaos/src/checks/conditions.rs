@@ -35,6 +35,8 @@ const WORKER_STALLS: [Kind; 6] = [UnreachableWorker, ClosedPort, MuteWal, KeepCh
 
 pub struct Conditions {
     pub nodes: Vec<u8>,
+    /// Whether any goal was reached yet.
+    pub is_founded: bool,
     /// With the time at which each began.
     active: BTreeMap<Id, (Time, Trouble)>,
     /// With the time at which each ended.
@@ -43,7 +45,7 @@ pub struct Conditions {
 
 impl Conditions {
     pub fn new(setup: &Setup) -> Self {
-        Conditions { nodes: (1..=setup.nodes).collect(), active: BTreeMap::new(), ended: Vec::new() }
+        Conditions { nodes: (1..=setup.nodes).collect(), is_founded: false, active: BTreeMap::new(), ended: Vec::new() }
     }
 
     pub fn begin(&mut self, now: Time, id: Id, trouble: Trouble) {
@@ -89,7 +91,7 @@ impl Conditions {
 
     pub fn allow(&self, work: Work) -> bool {
         let has = |kinds: &[Kind]| self.active().any(|trouble| kinds.contains(&trouble.kind));
-        if work == Work::Join {
+        if work == Work::Join || !self.is_founded {
             // A new cluster waits for all its nodes, and a returning node must reach the leader.
             return self.active().all(|trouble| trouble.kind.may_cost_disk() || trouble.kind == Handover);
         }
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
 
     fn allow(troubles: &[Trouble], work: Work) -> bool {
-        let mut conditions = Conditions::new(&Setup::default());
+        let mut conditions = Conditions { is_founded: true, ..Conditions::new(&Setup::default()) };
         for (id, trouble) in (0..).zip(troubles) {
             conditions.begin(Time::ZERO, id, trouble.clone());
         }

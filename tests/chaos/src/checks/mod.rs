@@ -104,7 +104,10 @@ impl Checks {
             Event::Answered(id, answer) => return self.answer(id, &answer),
             Event::Wanted(id, goal) => self.progress.want(now, id, goal),
             Event::Failed(id, reason) => self.progress.fail(id, reason),
-            Event::Settled(id) => self.progress.settle(id),
+            Event::Settled(id) => {
+                self.conditions.is_founded = true;
+                self.progress.settle(id);
+            }
             Event::Began(id, trouble) => {
                 self.progress.disturb(now, &trouble);
                 self.conditions.begin(now, id, trouble);

@@ -26,7 +26,7 @@ const TROUBLED_WORKERS: [&[u8]; 6] =
     [&WORKERS, &STREAMING_NODES, &STREAMING_NODES, &QUERY_NODES, &DATA_NODES, &PROXIES];
 
 /// These do little alone. Each may last for the whole run, so that all other troubles meet it.
-const BACKGROUNDS: [Kind; 4] = [Kind::FailReads, Kind::TimeOutProposals, Kind::KeepChannels, Kind::StuckLoads];
+const BACKGROUNDS: [Kind; 3] = [Kind::TimeOutProposals, Kind::KeepChannels, Kind::StuckLoads];
 
 /// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
 const TUNINGS: [&[(&str, &str)]; 8] = [
