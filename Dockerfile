@@ -1,6 +1,6 @@
 # Builds an image of Roost from source: docker build --tag roost --build-arg ROOST_COMMIT=$(git rev-parse --short HEAD) .
 # It has the programs, the user and the settings of the smaller image that scripts/package builds without Docker.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 ARG ROOST_COMMIT=unknown
 WORKDIR /roost
 COPY . .

@@ -18,7 +18,7 @@ jobs:
       matrix:
         part: [advisories, outside, images]
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6

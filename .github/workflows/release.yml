@@ -19,7 +19,7 @@ jobs:
             parts: archive deb image
     runs-on: ${{ matrix.runner }}
     # The programs need the C library of the machine that builds them, or a newer one.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6

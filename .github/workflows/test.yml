@@ -14,7 +14,7 @@ concurrency:
 
 env:
   # The compiler whose lints the code passes. A rust-toolchain.toml would make every user download it.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   test:
@@ -25,7 +25,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # The scripts install Debian's packages, and the tests mount disks and start containers.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /tmp
     timeout-minutes: 90
     steps:

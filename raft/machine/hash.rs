@@ -49,8 +49,8 @@ fn digest(space: Space, key: &[u8], value: &[u8]) -> [u64; 4] {
     hasher.update(key);
     hasher.update(value);
     let mut words = [0; 4];
-    for (word, bytes) in words.iter_mut().zip(hasher.finalize().as_bytes().chunks_exact(8)) {
-        *word = bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    for (word, bytes) in words.iter_mut().zip(hasher.finalize().as_bytes().as_chunks().0) {
+        *word = u64::from_le_bytes(*bytes);
     }
     words
 }

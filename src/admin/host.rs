@@ -284,7 +284,7 @@ fn entry_to_proto(line: LogLine) -> admin::LogEntry {
 /// Converts the hash to bytes, in the order of its hexadecimal display form.
 fn hash_bytes(hash: &StateHash) -> Vec<u8> {
     let digits = hash.to_string();
-    let pairs = digits.as_bytes().chunks_exact(2).filter_map(|pair| std::str::from_utf8(pair).ok());
+    let pairs = digits.as_bytes().as_chunks::<2>().0.iter().filter_map(|pair| std::str::from_utf8(pair).ok());
     pairs.filter_map(|pair| u8::from_str_radix(pair, 16).ok()).collect()
 }
 

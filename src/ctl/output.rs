@@ -120,7 +120,7 @@ pub fn warn(text: &str) {
 /// Returns a table without borders and with a header in capitals, so that `awk` can read it as well.
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.iter().copied());
     for row in rows {
         table.add_row(row.iter().map(|text| terminal::escape_cell(text)));

@@ -23,6 +23,9 @@
 //! | `roost::pb::streaming` | `StreamingCode` |
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
+// It is a dependency only so that the tests can share the build.
+#[cfg(feature = "like-tests")]
+use anyhow as _;
 pub use roost_admin as admin;
 pub use roost_cluster as cluster;
 pub use roost_cluster::{budget, client, rpc};

@@ -27,9 +27,9 @@ pub fn grpc_reply(frame: Bytes) -> Response<Body> {
 
 /// Buffers a complete reply, so that an interrupted one can be retried instead of reaching the client. The reply
 /// becomes a single chunk, whose full size counts against its caller's memory budget until it is sent.
-pub async fn buffer_reply(response: Response<Body>) -> Result<Response<Body>, ()> {
+pub async fn buffer_reply(response: Response<Body>) -> Option<Response<Body>> {
     let (mut parts, body) = response.into_parts();
-    let collected = Limited::new(body, limits::REPLY_BYTES_MAX + FRAME_HEADER_LEN).collect().await.map_err(|_| ())?;
+    let collected = Limited::new(body, limits::REPLY_BYTES_MAX + FRAME_HEADER_LEN).collect().await.ok()?;
     let trailers = collected.trailers().cloned();
     if let Some(hint) = trailers.as_ref().and_then(|trailers| trailers.get(retry::HINT_KEY)) {
         parts.headers.insert(retry::HINT_KEY, hint.clone());
@@ -37,7 +37,7 @@ pub async fn buffer_reply(response: Response<Body>) -> Result<Response<Body>, ()
     let data = collected.to_bytes();
     parts.extensions.insert(ReplyLength(data.len()));
     let body = Full::new(data).with_trailers(std::future::ready(trailers.map(Ok)));
-    Ok(Response::from_parts(parts, Body::new(body)))
+    Some(Response::from_parts(parts, Body::new(body)))
 }
 
 /// The body size, which [`buffer_reply`] attaches as a response extension.

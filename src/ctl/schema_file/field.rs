@@ -200,7 +200,7 @@ impl Field {
     /// Checks the numeric parameters that the type requires, because the server's errors omit the field or the key.
     fn finish(self) -> Result<FieldSchema, String> {
         let Field { entry, schema, params, .. } = self;
-        let element = Some(schema.element_type()).filter(|_| is_list(schema.data_type()));
+        let element = is_list(schema.data_type()).then(|| schema.element_type());
         for key in [Some(schema.data_type()), element].into_iter().flatten().filter_map(required_param) {
             let text = params.get(key).ok_or_else(|| entry.message(&format!("its type needs a value for {key}")))?;
             if text.parse::<i64>().is_err() {

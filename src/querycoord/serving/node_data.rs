@@ -6,7 +6,7 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use smallvec::SmallVec;
 
-pub type IdList = SmallVec<[i64; 2]>;
+pub type IdList = SmallVec<i64, 2>;
 
 /// An index that a node has loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +19,7 @@ pub struct LoadedIndex {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadedParts {
     /// Ascending.
-    pub indexes: SmallVec<[LoadedIndex; 1]>,
+    pub indexes: SmallVec<LoadedIndex, 1>,
     /// The JSON fields that have statistics.
     pub statistics: IdList,
 }

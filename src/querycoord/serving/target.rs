@@ -163,7 +163,7 @@ impl QueryTarget {
             let old = old.and_then(|old| old.channels.get(name));
             for (segment, sealed) in &mut channel.sealed {
                 if old.and_then(|old| old.sealed.get(segment)).is_some_and(|cached| cached.statistics[..] == *fields) {
-                    sealed.statistics = IdList::from_slice(fields);
+                    sealed.statistics = IdList::from(fields);
                     continue;
                 }
                 let stats = read(*segment)?.json_stats;

@@ -147,7 +147,7 @@ async fn run_client<C: Client>(mut client: C, control: Arc<RunControl>) -> Clien
     let mut stats = ClientStats::default();
     let decrement = |left: u64| left.checked_sub(1);
     while !control.stopped.load(Ordering::Relaxed)
-        && control.calls_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
+        && control.calls_left.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     {
         let sent_at = Instant::now();
         match client.call().await {

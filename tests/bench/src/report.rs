@@ -255,7 +255,7 @@ impl Report {
     /// Formats the report as a human-readable table.
     pub fn table(&self) -> String {
         let mut table = Table::new();
-        table.load_preset(presets::NOTHING);
+        table.load_style(presets::NOTHING);
         table.set_header(HEADER);
         let mut baselines = String::new();
         for entry in self.entries() {

@@ -22,6 +22,7 @@ type CStrings = *const *const c_char;
 macro_rules! interpose {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty $body:block)*) => {
         $(#[unsafe(no_mangle)]
+        #[allow(invalid_runtime_symbol_definitions, reason = "`open` has a fixed third parameter")]
         unsafe extern "C" fn $name($($argument: $type),*) -> $result {
             if scheduler::is_simulated() $body else { real::$name($($argument),*) }
         })*

@@ -47,7 +47,7 @@ async fn each_node_shows_everything_that_another_has_shown() {
     let counting = {
         let leader = leader.clone();
         tokio::spawn(async move {
-            for count in 1u64.. {
+            for count in 1..u64::MAX {
                 // The outcome does not matter: the visible counts only increase.
                 let _ = leader.propose(proposal(&Op::put("count", count.to_string()))).await;
             }

@@ -20,7 +20,7 @@ type WriteTimes = Arc<Mutex<Vec<Instant>>>;
 /// Writes through node `at`, which forwards to its current leader. Retries after a delay or a leader change.
 async fn write(hosts: BTreeMap<NodeId, SimulatedHost>, at: NodeId, writes: WriteTimes) {
     let mut leadership = hosts[&at].leadership();
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let op = Op::put(format!("{at} {number}"), vec![b'x'; 1000]);
         let mut pause = Duration::from_millis(10);
         loop {

@@ -40,7 +40,7 @@ impl fmt::Display for FaultyStore {
 }
 
 fn count_down(counter: &AtomicU32) -> Option<u32> {
-    counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).ok()
+    counter.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).ok()
 }
 
 #[async_trait]

@@ -255,14 +255,14 @@ impl RetryLoop<'_> {
         let _phase = trace::enter(CallPhase::Forwarding);
         let is_once = self.method.route == MethodRoute::Once;
         let reply = async {
-            let response = ingress.forward(address, &call, request, streaming).await.map_err(|_| ())?;
-            if streaming { Ok(response) } else { buffer_reply(response).await }
+            let response = ingress.forward(address, &call, request, streaming).await.ok()?;
+            if streaming { Some(response) } else { buffer_reply(response).await }
         };
         tokio::select! {
             reply = reply => match reply {
-                Ok(response) => Some(response),
-                Err(()) if is_once => Some(self.method.reject(&timeout_error(&self.method, AttemptOutcome::Unknown))),
-                Err(()) => self.record_failure(AttemptOutcome::Unknown),
+                Some(response) => Some(response),
+                None if is_once => Some(self.method.reject(&timeout_error(&self.method, AttemptOutcome::Unknown))),
+                None => self.record_failure(AttemptOutcome::Unknown),
             },
             () = wait_for_leader_change(ingress, address), if !is_once => self.record_failure(AttemptOutcome::Unknown),
         }
@@ -297,8 +297,8 @@ async fn wait_for_leader_change(ingress: &Ingress, address: &str) {
 /// Buffers a list reply while the permit is held. If it exceeds the budget, fails with a Milvus status before the
 /// listener would reject it.
 async fn buffer_listing(listing: Response<Body>, account: &MemoryAccount) -> Result<Response<Body>, BodyError> {
-    let too_large = |()| BodyError::Rejected(tonic::Status::internal("the reply is too large"));
-    let listing = buffer_reply(listing).await.map_err(too_large)?;
+    let too_large = || BodyError::Rejected(tonic::Status::internal("the reply is too large"));
+    let listing = buffer_reply(listing).await.ok_or_else(too_large)?;
     let length = listing.extensions().get().map_or(0, |ReplyLength(length)| *length);
     if account.fits_reply(length) { Ok(listing) } else { Err(BodyError::OverBudget) }
 }

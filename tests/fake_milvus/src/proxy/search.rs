@@ -222,8 +222,7 @@ fn decode_queries(placeholders: &[u8], dim: usize) -> Result<Vec<Vec<f32>>, Stat
         )));
     }
     let query = |bytes: &Vec<u8>| {
-        let floats: Vec<f32> =
-            bytes.chunks_exact(4).filter_map(|chunk| Some(f32::from_le_bytes(chunk.try_into().ok()?))).collect();
+        let floats: Vec<f32> = bytes.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect();
         if floats.len() == dim && bytes.len() == dim * 4 {
             Ok(floats)
         } else {
