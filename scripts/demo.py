@@ -1,7 +1,5 @@
 """Inserts and searches through one node of Roost, has the leader killed, and does both again."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import subprocess

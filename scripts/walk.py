@@ -3,8 +3,6 @@
 Prints each call's result and duration. Exits with an error on an unexpected result.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

@@ -6,16 +6,18 @@
 source "$(dirname "${BASH_SOURCE[0]}")/rocksdb.sh"
 
 # The oldest compiler that can build Roost, as in rust-version of Cargo.toml.
-RUST_MINOR_MIN=95
+RUST_MINOR_MIN=100
+PYTHON_VERSION=$(<"$CHECKOUT/.python-version")
+NODE_MAJOR_MIN=26
 
-# This Azurite runs on Debian 12's Node.js 18. Its dependencies are pinned by a date, so no lock file is needed.
-AZURITE_VERSION=3.34.0
-AZURITE_DATE=2025-03-15
+# The dependencies of npm's packages are pinned by a date, so no lock file is needed.
+AZURITE_VERSION=3.38.0
+AZURITE_DATE=2027-01-07
 NODE_SDK_VERSION=3.0.6
 NODE_SDK_DATE=2026-10-01
 TYPESCRIPT_VERSION=7.1.2
-BIOME_VERSION=2.6.11
-WEB_TOOLS_DATE=2026-12-27
+BIOME_VERSION=2.6.13
+WEB_TOOLS_DATE=2027-01-08
 
 # The MinIO of Milvus' own Compose file. It has the conditional writes with which Woodpecker fences a WAL.
 MINIO_VERSION=2024.12.18.13.15.44
@@ -27,7 +29,7 @@ KUBERNETES_VERSION=1.34.3
 # The oldest version on conda-forge that the chart supports.
 OLD_KUBERNETES_VERSION=1.29.4
 # A client of conda-forge that pip installs.
-RATTLER_VERSION=0.28.0
+RATTLER_VERSION=0.30.2
 
 # Prints the missing Debian packages. Each line checks for what its package provides. SETUP_FOR=first_tier adds the
 # packages of those tests, and SETUP_FOR=tests those of all tests.
@@ -47,9 +49,6 @@ setup_missing_packages() {
     command -v curl >/dev/null || echo curl
     [[ $SETUP_FOR == tests ]] || return 0
     command -v shellcheck >/dev/null || echo shellcheck
-    # For Azurite, and the SDK for Node.js.
-    command -v node >/dev/null || echo nodejs
-    command -v npm >/dev/null || echo npm
     # For the tests of the packages.
     [[ -d /usr/share/doc/busybox ]] || echo busybox
     command -v ip >/dev/null || echo iproute2
@@ -107,14 +106,32 @@ setup_rust() {
     return 0
 }
 
+# Debian's Node.js is too old for Azurite.
+setup_node() {
+    node --eval "process.exit(parseInt(process.versions.node) < $NODE_MAJOR_MIN ? 1 : 0)" 2>/dev/null && return 0
+    setup_conda node nodejs "$NODE_MAJOR_MIN.*"
+    PATH=$ROOST_SERVERS/node/bin:$PATH
+}
+
+# setup_venv VERSION DIRECTORY: creates an empty environment. Debian has only one version of Python.
+setup_venv() {
+    local python=python$1
+    if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
+        setup_conda "$python" python "$1.*"
+        python=$ROOST_SERVERS/$python/bin/python
+    fi
+    "$python" -m venv --clear "$2"
+}
+
 # setup_environment DIRECTORY REQUIREMENTS WHAT [PIP_OPTION...]: creates a Python environment with these packages.
-# A second list of packages for the same environment needs a name in INSTALLED_AS.
+# A second list of packages for the same environment needs a name in INSTALLED_AS. WITH_PYTHON is another version.
 setup_environment() {
     local environment=$1 wanted=$2 what=$3 installed=$1/${INSTALLED_AS:-requirements}.installed
-    [[ -x $environment/bin/python ]] && cmp -s "$wanted" "$installed" && return 0
+    local version=${WITH_PYTHON:-$PYTHON_VERSION}
+    [[ -x $environment/bin/python$version ]] && cmp -s "$wanted" "$installed" && return 0
     step "Installing $what into $environment"
     # An interrupted run leaves an environment without pip.
-    [[ -x $environment/bin/python && -x $environment/bin/pip ]] || python3 -m venv --clear "$environment"
+    [[ -x $environment/bin/python$version && -x $environment/bin/pip ]] || setup_venv "$version" "$environment"
     with_progress "installing $what" "$environment/bin/python" -m pip install --quiet --disable-pip-version-check \
         --requirement "$wanted" "${@:4}" >&2
     cp "$wanted" "$installed"
@@ -184,7 +201,7 @@ setup_go_sdk() {
     setup_program go golang-go
     step "Building the test of Milvus' SDK for Go"
     (cd "$CHECKOUT/tests/sdks/go" && with_progress building go build -o "$ROOST_SDKS/go/life" .) >&2 ||
-        die "Milvus' SDK needs Go 1.24.4 or newer, and this is $(go version). Debian 12 has it in its backports"
+        die "the test needs Go 1.27 or newer, and this is $(go version)"
 }
 
 setup_kafka() { setup_jars "$ROOST_SERVERS/kafka" "$CHECKOUT/tests/milvus/kafka/pom.xml" Kafka; }
@@ -197,10 +214,11 @@ setup_conda() {
     [[ -e $installed ]] && return 0
     mkdir -p "$ROOST_SERVERS"
     echo "py-rattler==$RATTLER_VERSION" >"$client.txt"
-    setup_environment "$client" "$client.txt" 'a client of conda-forge'
+    # Any Python will do, and the wanted one may be what is to be installed.
+    INSTALLED_AS='' WITH_PYTHON=3 setup_environment "$client" "$client.txt" 'a client of conda-forge'
     step "Installing $1 into $ROOST_SERVERS/$1"
     with_progress "installing $1" "$client/bin/python" -B "$CHECKOUT/scripts/lib/conda_forge.py" \
-        "$2==$3" "$ROOST_SERVERS/$1" >&2
+        "$2 $3" "$ROOST_SERVERS/$1" >&2
     touch "$installed"
 }
 
@@ -251,9 +269,9 @@ setup_debian_root() {
     mv "$root.new" "$root"
 }
 
-# A real Milvus server, which takes 300 MB.
+# A real Milvus server, which takes 300 MB. Its client has no build for a newer Python.
 setup_milvus() {
-    setup_environment "$MILVUS_VENV" "$CHECKOUT/tests/milvus_on_roost/requirements.txt" 'Milvus 2.3.5'
+    WITH_PYTHON=3.11 setup_environment "$MILVUS_VENV" "$CHECKOUT/tests/milvus_on_roost/requirements.txt" 'Milvus 2.3.5'
 }
 
 # Builds the programs with the cargo features in BUILD_FEATURES, and those of the packages in BUILD_ALSO. With
@@ -293,6 +311,7 @@ setup_tools() {
     setup_packages
     setup_rust
     setup_python
+    [[ ${SETUP_FOR:-} != tests ]] || setup_node
 }
 
 # Sets up everything for a cluster and its clients.

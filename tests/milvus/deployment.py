@@ -72,7 +72,7 @@ class Milvus:
         chosen = {} if self.configuration else WITHOUT_CONFIGURATION
         return SERVERS | {"MQ_TYPE": self.log} | chosen | self.settings
 
-    def configured_in(self, folder: Path) -> "Milvus":
+    def configured_in(self, folder: Path) -> Milvus:
         """Puts the user's files and the shipped ones into one folder, as the Helm chart does."""
         if not self.configuration:
             return self

@@ -5,7 +5,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TypeVar
 
 import grpc
 import table
@@ -17,8 +16,6 @@ from table import NAME
 BATCH = 10
 CALL_SECONDS = 30
 FAILURES = (MilvusException, grpc.RpcError)
-
-Answer = TypeVar("Answer")
 
 
 class Traffic:
@@ -109,7 +106,7 @@ class Counts:
                 counted = acknowledged
 
 
-def once_served(read: Callable[[], Answer]) -> Answer:
+def once_served[Answer](read: Callable[[], Answer]) -> Answer:
     """Returns the first result. Errors are allowed while a node is replaced, but incomplete results are not."""
     answers: list[Answer] = []
 

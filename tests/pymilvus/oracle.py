@@ -6,8 +6,6 @@ Requests are made by hand, so that no client looks at them first; both servers g
 tests/milvus_on_roost (`~/.cache/roost-milvus-venv`). Exit code 1 if a difference is unexplained.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

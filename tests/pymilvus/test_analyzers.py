@@ -2,20 +2,18 @@
 
 import json
 from collections.abc import Iterator
-from typing import TypeAlias
 
 import grpc
 import pytest
 from local_cluster import CALL_SECONDS, LocalCluster
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 from pymilvus.client.prepare import Prepare
-from pymilvus.grpc_gen import common_pb2, milvus_pb2, milvus_pb2_grpc, schema_pb2
+from pymilvus.grpc_gen import common_pb2, milvus_pb2, schema_pb2
+from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub as Stub
 
 TYPO = {"tokenizer": "standrad"}
 BUILT_IN = {"tokenizer": "standard", "filter": ["lowercase"]}
 WITH_DICTIONARY = {"tokenizer": {"type": "lindera", "dict_kind": "ipadic"}}
-
-Stub: TypeAlias = milvus_pb2_grpc.MilvusServiceStub
 
 
 @pytest.fixture

@@ -2,12 +2,9 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def wait_for(find: Callable[[], T | None], what: str | Callable[[], object] = "timed out", seconds: float = 90) -> T:
+def wait_for[T](find: Callable[[], T | None], what: str | Callable[[], object] = "timed out", seconds: float = 90) -> T:
     """Returns the first true result of `find`. `what` explains a failure."""
     deadline = time.monotonic() + seconds
     while not (found := find()):

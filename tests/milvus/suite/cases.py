@@ -37,7 +37,7 @@ class Function:
             return "a server of models"
         return "Kubernetes" if KUBERNETES.search(self.source) else None
 
-    def cases(self) -> list["Case"]:
+    def cases(self) -> list[Case]:
         many = "MultiQueryNodes" in self.tags
         alone = many or "RBAC" in self.tags or bool(NEEDS_SOLITUDE.search(self.name))
         query_nodes = MANY_QUERY_NODES if many else USUAL_QUERY_NODES

@@ -24,7 +24,7 @@ class Forks:
     address: tuple[str, int]
     functions: list[Function]
 
-    def run(self, batch: list[Case], options: dict[str, object], seconds: float) -> Generator[Result, None, None]:
+    def run(self, batch: list[Case], options: dict[str, object], seconds: float) -> Generator[Result]:
         """Yields the results in order. A case that takes over `seconds`, or ends its process, is the last."""
         with socket.create_connection(self.address, seconds) as connection, connection.makefile("rw") as peer:
             cases = [(case.function, case.number) for case in batch]
