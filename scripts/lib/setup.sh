@@ -109,7 +109,7 @@ setup_rust() {
 # Debian's Node.js is too old for Azurite.
 setup_node() {
     node --eval "process.exit(parseInt(process.versions.node) < $NODE_MAJOR_MIN ? 1 : 0)" 2>/dev/null && return 0
-    setup_conda node nodejs "$NODE_MAJOR_MIN.*"
+    setup_conda node nodejs "$NODE_MAJOR_MIN"
     PATH=$ROOST_SERVERS/node/bin:$PATH
 }
 
@@ -117,7 +117,7 @@ setup_node() {
 setup_venv() {
     local python=python$1
     if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
-        setup_conda "$python" python "$1.*"
+        setup_conda "$python" python "$1"
         python=$ROOST_SERVERS/$python/bin/python
     fi
     "$python" -m venv --clear "$2"
@@ -218,7 +218,7 @@ setup_conda() {
     INSTALLED_AS='' WITH_PYTHON=3 setup_environment "$client" "$client.txt" 'a client of conda-forge'
     step "Installing $1 into $ROOST_SERVERS/$1"
     with_progress "installing $1" "$client/bin/python" -B "$CHECKOUT/scripts/lib/conda_forge.py" \
-        "$2 $3" "$ROOST_SERVERS/$1" >&2
+        "$2=$3" "$ROOST_SERVERS/$1" >&2
     touch "$installed"
 }
 
