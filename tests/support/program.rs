@@ -12,7 +12,8 @@ const TEST_ENV_PREFIXES: [&str; 3] = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"
 pub fn program(name: &str) -> PathBuf {
     static BIN_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
         let test_exe = env::current_exe().unwrap();
-        let dir = test_exe.parent().and_then(Path::parent).unwrap();
+        // Cargo keeps a test somewhere below the folder `build`, and the programs beside that.
+        let dir = test_exe.ancestors().find(|dir| dir.ends_with("build")).and_then(Path::parent).unwrap();
         // Skip the build under scripts/test: it has built the binaries, and other tests may be running them.
         if env::var_os("BUILD_AS_TESTED").is_none() {
             build(dir);
