@@ -7,7 +7,6 @@ source "$(dirname "${BASH_SOURCE[0]}")/rocksdb.sh"
 
 # The oldest compiler that can build Roost, as in rust-version of Cargo.toml.
 RUST_MINOR_MIN=100
-PYTHON_VERSION=$(<"$CHECKOUT/.python-version")
 NODE_MAJOR_MIN=26
 
 # The dependencies of npm's packages are pinned by a date, so no lock file is needed.
@@ -127,7 +126,7 @@ setup_venv() {
 # A second list of packages for the same environment needs a name in INSTALLED_AS. WITH_PYTHON is another version.
 setup_environment() {
     local environment=$1 wanted=$2 what=$3 installed=$1/${INSTALLED_AS:-requirements}.installed
-    local version=${WITH_PYTHON:-$PYTHON_VERSION}
+    local version=${WITH_PYTHON:-$(<"$CHECKOUT/.python-version")}
     [[ -x $environment/bin/python$version ]] && cmp -s "$wanted" "$installed" && return 0
     step "Installing $what into $environment"
     # An interrupted run leaves an environment without pip.
