@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use unicode_normalization::char::is_combining_mark;
+
 use crate::error::Rejection;
 use crate::state::DEFAULT_DATABASE;
 use crate::state::engine::limits::MAX_NAME_BYTES;
@@ -137,6 +139,20 @@ pub fn for_error(name: &str) -> &str {
 /// Truncates a name to just over the maximum valid length, for log lines and short messages.
 pub fn truncate(name: &str) -> &str {
     truncate_to(name, MAX_NAME_BYTES + 1)
+}
+
+/// Escapes text for a rejection. Entries before apply version 11 hash the wording, and in their releases
+/// `str::escape_debug` left a combining mark after the first character alone.
+pub fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if !escaped.is_empty() && is_combining_mark(character) {
+            escaped.push(character);
+        } else {
+            escaped.extend(character.escape_debug());
+        }
+    }
+    escaped
 }
 
 fn truncate_to(name: &str, max_bytes: usize) -> &str {

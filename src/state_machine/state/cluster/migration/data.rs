@@ -11,7 +11,7 @@ use crate::pb::migration::{self, BulkImport, DataRecord, Segments};
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, ImportStage};
 use crate::state::catalog::collection::dialect::predates_function;
-use crate::state::catalog::index;
+use crate::state::catalog::{index, name};
 use crate::state::cluster::worker::{Feature, record_use};
 use crate::state::data::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use crate::state::data::import::{self, MAX_IMPORT_FILES, MAX_IMPORT_TASKS, MAX_IMPORTS};
@@ -142,7 +142,7 @@ impl migration::Segment {
 fn find_collection(read: &dyn Read, vchannel: &String) -> Result<i64, ApplyError> {
     let id = segment::collection_of(vchannel).unwrap_or_default();
     if COLLECTIONS.get(read, &id)?.is_none_or(|row| !row.vchannels.contains(vchannel)) {
-        return Err(invalid(format!("no collection has the vchannel {}", vchannel.escape_debug())));
+        return Err(invalid(format!("no collection has the vchannel {}", name::escape(vchannel))));
     }
     Ok(id)
 }

@@ -14,6 +14,7 @@ use super::task::{TaskOrigin, message_size};
 use super::{Submitted, task};
 use crate::error::Rejection;
 use crate::state::catalog::channel::ChannelNames;
+use crate::state::catalog::name;
 use crate::state::engine::limits::{
     MAX_BROADCAST_BYTES, MAX_BROADCAST_CHANNELS, MAX_BROADCAST_NAME_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS,
     MAX_SYNC_UP_CHANNELS,
@@ -117,8 +118,8 @@ fn check_channels(read: &dyn Read, command: &SubmitBroadcast) -> Result<(), Appl
         |vchannel: &&String| names.number(to_pchannel(vchannel)).is_some_and(|number| number < pchannels);
     match command.vchannels.iter().find(|vchannel| !has_pchannel(vchannel)) {
         Some(vchannel) => {
-            let pchannel = to_pchannel(vchannel).escape_debug();
-            let vchannel = vchannel.escape_debug();
+            let pchannel = name::escape(to_pchannel(vchannel));
+            let vchannel = name::escape(vchannel);
             Err(Rejection::invalid(format!("vchannel {vchannel}: there is no pchannel {pchannel}")).into())
         }
         None => Ok(()),

@@ -13,5 +13,5 @@ pub(super) fn check_count(count: usize, limit: usize) -> Result<(), ApplyError> 
 }
 
 pub(super) fn display_name(name: &str) -> String {
-    name::truncate(name).escape_debug().to_string()
+    name::escape(name::truncate(name))
 }
