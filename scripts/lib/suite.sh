@@ -19,6 +19,7 @@ suite_run() {
     setup_minio
     setup_program ip iproute2
     # Its pandas and ml-dtypes have no build for Python 3.15.
+    # shellcheck disable=SC2034 # used by setup.sh
     local WITH_PYTHON=3.14
     setup_environment "$SUITE_VENV" "$CHECKOUT/tests/milvus/suite/requirements.txt" "the packages of Milvus' suite"
     INSTALLED_AS=client setup_environment "$SUITE_VENV" "$CHECKOUT/tests/milvus/suite/$SUITE_CLIENT" 'its pymilvus'
