@@ -23,7 +23,8 @@ for name in ("librocksdb-sys", "lz4-sys"):
 
 # rocksdb_flags ROCKSDB LZ4: prints the definitions of the crate's build.rs for Linux, one per line.
 rocksdb_flags() {
-    local define optimisation=(-O2)
+    # GCC 16 would guess that a virtual call goes to one of the unused sources, and refer to it.
+    local define optimisation=(-O2 -fno-devirtualize-speculatively)
     # RocksDB's own releases use -O2. The quick start cannot wait for the optimiser, and the tests share its build.
     [[ ${ROOST_PROFILE:-} != dev ]] || optimisation=(-O0 -DXXH_NO_INLINE_HINTS)
     printf '%s\n' -std=c++20 "${optimisation[@]}" -fPIC -ffunction-sections -fdata-sections -w -include cstdint \
@@ -42,7 +43,7 @@ rocksdb_compiler() {
     if [[ $ROOST_PROFILE == dev ]] && clang++ -std=c++20 -fsyntax-only -xc++ - <<<'#include <span>' 2>/dev/null; then
         echo clang++
     else
-        echo c++
+        echo "${CXX:-c++}"
     fi
 }
 
