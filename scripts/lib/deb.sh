@@ -11,7 +11,7 @@ deb_build() {
     deb_files "$root" "$1/debian/changelog"
     install -m 755 "$DEPLOY"/debian/{postinst,prerm,postrm} "$root/DEBIAN"
     (cd "$root" && find lib usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
-    (cd "$1" && dpkg-shlibdeps debian/roost/usr/bin/* && dpkg-gencontrol -Pdebian/roost)
+    (cd "$1" && dpkg-shlibdeps -l"$DEBIAN_LIBRARIES" debian/roost/usr/bin/* && dpkg-gencontrol -Pdebian/roost)
     [[ -z $UNCOMPRESSED ]] || compression=none
     dpkg-deb --root-owner-group "-Z$compression" --build "$root" "$BUILT" >/dev/null
 }

@@ -39,7 +39,8 @@ image_shell() {
 
 image_libraries() {
     local library
-    env -u LD_LIBRARY_PATH -u LD_PRELOAD ldd "$1"/usr/bin/* "$1/bin/busybox" | grep -oP '/\S+(?= \(0x)' | sort -u |
+    env -u LD_PRELOAD LD_LIBRARY_PATH="$DEBIAN_LIBRARIES" ldd "$1"/usr/bin/* "$1/bin/busybox" |
+        grep -oP '/\S+(?= \(0x)' | sort -u |
         while read -r library; do install -D "$library" "$1$library"; done
 }
 
