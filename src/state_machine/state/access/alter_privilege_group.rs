@@ -10,6 +10,7 @@ use super::names::check_name;
 use super::{group, role};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::PRIVILEGE_GROUPS;
@@ -42,7 +43,7 @@ impl Apply for AlterPrivilegeGroup {
 
 impl fmt::Display for AlterPrivilegeGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "change privilege group {}", self.name.escape_debug())
+        write!(f, "change privilege group {}", name::escape(&self.name))
     }
 }
 

@@ -8,6 +8,7 @@ use super::names::is_built_in;
 use super::role;
 use super::user::check_description;
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::ROLES;
 use crate::state::streaming::broadcast::outbox;
@@ -45,6 +46,6 @@ impl Apply for AlterRole {
 
 impl fmt::Display for AlterRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "alter role {}", self.name.escape_debug())
+        write!(f, "alter role {}", name::escape(&self.name))
     }
 }

@@ -9,6 +9,7 @@ use super::names::check_name;
 use super::role;
 use super::shift::ShiftCache;
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::{USER_ROLES, USERS};
 use crate::state::streaming::broadcast::outbox;
@@ -58,8 +59,8 @@ impl Apply for BindRole {
 
 impl fmt::Display for BindRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let role = self.role.escape_debug();
-        let user = self.user.escape_debug();
+        let role = name::escape(&self.role);
+        let user = name::escape(&self.user);
         if self.bind { write!(f, "give role {role} to {user}") } else { write!(f, "take role {role} from {user}") }
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{group, role};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::streaming::broadcast::outbox;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
@@ -37,6 +38,6 @@ impl Apply for CreatePrivilegeGroup {
 
 impl fmt::Display for CreatePrivilegeGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "create privilege group {}", self.name.escape_debug())
+        write!(f, "create privilege group {}", name::escape(&self.name))
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{role, totals};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::ROLES;
 use crate::state::streaming::broadcast::outbox;
@@ -44,7 +45,7 @@ impl Apply for CreateRole {
 
 impl fmt::Display for CreateRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "create role {}", self.name.escape_debug())
+        write!(f, "create role {}", name::escape(&self.name))
     }
 }
 

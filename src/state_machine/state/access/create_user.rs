@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::names::ROOT;
 use super::{role, totals, user};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::USERS;
 use crate::state::streaming::broadcast::outbox;
@@ -48,7 +49,7 @@ impl Apply for CreateUser {
 
 impl fmt::Display for CreateUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "create user {}", self.name.escape_debug())
+        write!(f, "create user {}", name::escape(&self.name))
     }
 }
 

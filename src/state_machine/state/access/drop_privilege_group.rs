@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{grant_rows, group, role};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::limits::{MAX_PRIVILEGE_GROUPS, test_scaled};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::PRIVILEGE_GROUPS;
@@ -54,6 +55,6 @@ impl Apply for DropPrivilegeGroup {
 
 impl fmt::Display for DropPrivilegeGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop privilege group {}", self.name.escape_debug())
+        write!(f, "drop privilege group {}", name::escape(&self.name))
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::names::is_built_in;
 use super::{cascade, role, totals};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::ROLES;
 use crate::state::streaming::broadcast::outbox;
@@ -53,6 +54,6 @@ impl Apply for DropRole {
 
 impl fmt::Display for DropRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop role {}", self.name.escape_debug())
+        write!(f, "drop role {}", name::escape(&self.name))
     }
 }

@@ -9,6 +9,7 @@ use super::names::ROOT;
 use super::view::AccessView;
 use super::{role, totals};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{USER_ROLES, USERS};
@@ -54,6 +55,6 @@ impl Apply for DropUser {
 
 impl fmt::Display for DropUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop user {}", self.name.escape_debug())
+        write!(f, "drop user {}", name::escape(&self.name))
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::state::catalog::name;
 use crate::state::engine::table::{FixedKey, Key, KeyName};
 
 /// The type of object that a grant applies to. Discriminants match Milvus' enum and are stored in keys.
@@ -77,10 +78,10 @@ impl Key for GrantKey {
 impl fmt::Display for GrantKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let GrantKey { role, object_type, database, object, privilege } = self;
-        let role = role.escape_debug();
-        let database = database.escape_debug();
-        let object = object.escape_debug();
-        let privilege = privilege.escape_debug();
+        let role = name::escape(role);
+        let database = name::escape(database);
+        let object = name::escape(object);
+        let privilege = name::escape(privilege);
         write!(f, "{privilege} on {} {database}.{object} to {role}", object_type.name())
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::role;
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::USERS;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
@@ -36,6 +37,6 @@ impl Apply for LimitCollections {
 
 impl fmt::Display for LimitCollections {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "limit collections of user {}", self.user.escape_debug())
+        write!(f, "limit collections of user {}", name::escape(&self.user))
     }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Rejection;
 use crate::pb::store::Operator;
 pub use crate::pb::store::OperatorRole as Role;
+use crate::state::catalog::name;
 use crate::state::cluster::journal;
 use crate::state::engine::limits::MAX_HASH_BYTES;
 use crate::state::engine::reply::OperatorChanged;
@@ -119,7 +120,7 @@ pub(crate) fn validate(row: &Operator) -> Result<&Operator, Rejection> {
 /// Omits the password hash.
 impl fmt::Display for ChangeOperator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.name.escape_debug();
+        let name = name::escape(&self.name);
         match &self.change {
             AccountChange::Remove => write!(f, "remove operator {name}"),
             change @ AccountChange::Add { .. } => write!(f, "add operator {name}: {}", change.detail()),

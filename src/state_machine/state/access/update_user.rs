@@ -8,6 +8,7 @@ use super::event::AccessEvent;
 use super::role;
 use super::user::{check_description, check_hash, next_generation};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::USERS;
 use crate::state::streaming::broadcast::outbox;
@@ -62,7 +63,7 @@ impl Apply for UpdateUser {
 
 impl fmt::Display for UpdateUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "update user {}", self.name.escape_debug())
+        write!(f, "update user {}", name::escape(&self.name))
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::state::catalog::name;
 use crate::state::engine::invariant::ALARM;
 use crate::state::engine::reply::Disarmed;
 use crate::state::engine::tables::BROKEN_INVARIANTS;
@@ -33,6 +34,6 @@ impl Apply for DisarmAlarm {
 
 impl fmt::Display for DisarmAlarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "disarm {ALARM} of {}", self.command.escape_debug())
+        write!(f, "disarm {ALARM} of {}", name::escape(&self.command))
     }
 }

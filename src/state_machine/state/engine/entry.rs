@@ -11,6 +11,7 @@ use super::command::Command;
 use super::dedup::RequestId;
 use super::definition::{Apply, Flags};
 use super::registry::Tagged;
+use crate::state::catalog::name;
 use crate::state::keyspace::{KeyspaceCommand, PutKey};
 
 /// One entry of the Raft log, as [`crate::state::Roost`] applies it.
@@ -71,10 +72,10 @@ impl fmt::Display for Entry {
             write!(f, " request={request}")?;
         }
         if !self.principal.is_empty() {
-            write!(f, " principal={}", self.principal.escape_debug())?;
+            write!(f, " principal={}", name::escape(&self.principal))?;
         }
         if !self.source.is_empty() {
-            write!(f, " source={}", self.source.escape_debug())?;
+            write!(f, " source={}", name::escape(&self.source))?;
         }
         Ok(())
     }

@@ -47,7 +47,7 @@ impl Apply for AlterAlias {
 
 impl fmt::Display for AlterAlias {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database).escape_debug();
-        write!(f, "alter alias {database}.{} collection={}", self.alias.escape_debug(), self.collection.escape_debug())
+        let database = name::escape(name::database_or_default(&self.database));
+        write!(f, "alter alias {database}.{} collection={}", name::escape(&self.alias), name::escape(&self.collection))
     }
 }

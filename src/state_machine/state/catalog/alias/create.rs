@@ -50,7 +50,7 @@ impl Apply for CreateAlias {
 
 impl fmt::Display for CreateAlias {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database).escape_debug();
-        write!(f, "create alias {database}.{} collection={}", self.alias.escape_debug(), self.collection.escape_debug())
+        let database = name::escape(name::database_or_default(&self.database));
+        write!(f, "create alias {database}.{} collection={}", name::escape(&self.alias), name::escape(&self.collection))
     }
 }

@@ -43,7 +43,7 @@ impl Apply for DropAlias {
 
 impl fmt::Display for DropAlias {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database).escape_debug();
-        write!(f, "drop alias {database}.{}", self.alias.escape_debug())
+        let database = name::escape(name::database_or_default(&self.database));
+        write!(f, "drop alias {database}.{}", name::escape(&self.alias))
     }
 }

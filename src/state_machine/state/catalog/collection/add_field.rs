@@ -58,7 +58,7 @@ impl Apply for AddField {
 impl fmt::Display for AddField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let name = self.collection.escape_debug();
-        write!(f, "add field to collection {}.{name}", database.escape_debug())
+        let name = name::escape(&self.collection);
+        write!(f, "add field to collection {}.{name}", name::escape(database))
     }
 }

@@ -80,7 +80,7 @@ impl Apply for AddFunctionField {
 impl fmt::Display for AddFunctionField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let name = self.collection.escape_debug();
-        write!(f, "add function field to collection {}.{name}", database.escape_debug())
+        let name = name::escape(&self.collection);
+        write!(f, "add function field to collection {}.{name}", name::escape(database))
     }
 }

@@ -79,7 +79,7 @@ fn check_can_add(
 impl fmt::Display for AddStructField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let name = self.collection.escape_debug();
-        write!(f, "add struct field to collection {}.{name}", database.escape_debug())
+        let name = name::escape(&self.collection);
+        write!(f, "add struct field to collection {}.{name}", name::escape(database))
     }
 }

@@ -223,9 +223,9 @@ fn is_string_field(field: &FieldSchema) -> bool {
 impl fmt::Display for AlterField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let collection = self.collection.escape_debug();
-        let field = self.field.escape_debug();
-        write!(f, "alter field {}.{collection}.{field}", database.escape_debug())?;
+        let collection = name::escape(&self.collection);
+        let field = name::escape(&self.field);
+        write!(f, "alter field {}.{collection}.{field}", name::escape(database))?;
         property::fmt_keys(&self.set, &self.delete, f)
     }
 }

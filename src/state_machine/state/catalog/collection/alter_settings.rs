@@ -72,8 +72,8 @@ impl Apply for AlterSettings {
 impl fmt::Display for AlterSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let collection = self.collection.escape_debug();
-        write!(f, "alter collection {}.{collection}", database.escape_debug())?;
+        let collection = name::escape(&self.collection);
+        write!(f, "alter collection {}.{collection}", name::escape(database))?;
         if self.description.is_some() {
             f.write_str(" description")?;
         }

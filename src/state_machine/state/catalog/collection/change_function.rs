@@ -68,13 +68,13 @@ impl Apply for ChangeFunction {
 impl fmt::Display for ChangeFunction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let collection = self.collection.escape_debug();
-        let database = database.escape_debug();
+        let collection = name::escape(&self.collection);
+        let database = name::escape(database);
         match &self.change {
             FunctionChange::Add(_) => write!(f, "add function to collection {database}.{collection}"),
             FunctionChange::Alter(_) => write!(f, "alter function of collection {database}.{collection}"),
             FunctionChange::Drop(name) => {
-                write!(f, "drop function {} of collection {database}.{collection}", name.escape_debug())
+                write!(f, "drop function {} of collection {database}.{collection}", name::escape(name))
             }
         }
     }

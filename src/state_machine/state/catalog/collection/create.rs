@@ -148,8 +148,8 @@ fn same_properties(stored: &[store::Property], new: &[store::Property]) -> bool 
 
 impl fmt::Display for CreateCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database).escape_debug();
-        let name = self.name.escape_debug();
+        let database = name::escape(name::database_or_default(&self.database));
+        let name = name::escape(&self.name);
         let shards = self.shards;
         let partitions = self.partitions.len();
         write!(f, "create collection {database}.{name} shards={shards} partitions={partitions}")

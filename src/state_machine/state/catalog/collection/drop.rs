@@ -96,8 +96,8 @@ fn announce_and_retain(
 
 impl fmt::Display for DropCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database).escape_debug();
-        let name = self.name.escape_debug();
+        let database = name::escape(name::database_or_default(&self.database));
+        let name = name::escape(&self.name);
         write!(f, "drop collection {database}.{name}")
     }
 }

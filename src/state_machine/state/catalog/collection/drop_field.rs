@@ -180,11 +180,11 @@ fn ensure_vector_remains(schema: &CollectionSchema, kind: &str, name: &str) -> R
 impl fmt::Display for DropField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.part {
-            SchemaPart::Field(name) => write!(f, "drop field {}", name.escape_debug())?,
+            SchemaPart::Field(name) => write!(f, "drop field {}", name::escape(name))?,
             SchemaPart::FieldId(id) => write!(f, "drop field id={id}")?,
-            SchemaPart::Function { name, .. } => write!(f, "drop function {} and its output", name.escape_debug())?,
+            SchemaPart::Function { name, .. } => write!(f, "drop function {} and its output", name::escape(name))?,
         }
-        let database = name::database_or_default(&self.database).escape_debug();
-        write!(f, " of collection {database}.{}", self.collection.escape_debug())
+        let database = name::escape(name::database_or_default(&self.database));
+        write!(f, " of collection {database}.{}", name::escape(&self.collection))
     }
 }

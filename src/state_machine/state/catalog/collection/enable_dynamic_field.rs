@@ -72,7 +72,7 @@ impl Apply for EnableDynamicField {
 impl fmt::Display for EnableDynamicField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let name = self.collection.escape_debug();
-        write!(f, "alter collection {}.{name} dynamic_field={}", database.escape_debug(), self.enable)
+        let name = name::escape(&self.collection);
+        write!(f, "alter collection {}.{name} dynamic_field={}", name::escape(database), self.enable)
     }
 }

@@ -96,9 +96,9 @@ impl fmt::Display for RenameCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let old = name::database_or_default(&self.database);
         let new = if self.new_database.is_empty() { old } else { &self.new_database };
-        let old_name = self.name.escape_debug();
-        let new_name = self.new_name.escape_debug();
-        write!(f, "rename collection {}.{old_name} to {}.{new_name}", old.escape_debug(), new.escape_debug())
+        let old_name = name::escape(&self.name);
+        let new_name = name::escape(&self.new_name);
+        write!(f, "rename collection {}.{old_name} to {}.{new_name}", name::escape(old), name::escape(new))
     }
 }
 

@@ -46,7 +46,7 @@ impl Apply for TruncateCollection {
 impl fmt::Display for TruncateCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database);
-        let collection = self.collection.escape_debug();
-        write!(f, "truncate collection {}.{collection} ts={}", database.escape_debug(), self.ts)
+        let collection = name::escape(&self.collection);
+        write!(f, "truncate collection {}.{collection} ts={}", name::escape(database), self.ts)
     }
 }

@@ -53,7 +53,7 @@ impl Apply for AlterDatabase {
 /// Omits the values: some of them are secrets.
 impl fmt::Display for AlterDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "alter database {}", name::database_or_default(&self.name).escape_debug())?;
+        write!(f, "alter database {}", name::escape(name::database_or_default(&self.name)))?;
         property::fmt_keys(&self.set, &self.delete, f)
     }
 }

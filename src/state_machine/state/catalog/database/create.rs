@@ -50,6 +50,6 @@ impl Apply for CreateDatabase {
 
 impl fmt::Display for CreateDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "create database {}", self.name.escape_debug())
+        write!(f, "create database {}", name::escape(&self.name))
     }
 }

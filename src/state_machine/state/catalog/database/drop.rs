@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::find;
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::catalog::totals;
 use crate::state::engine::reply::DatabaseDropped;
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASE_USAGE, DATABASES};
@@ -46,6 +47,6 @@ impl Apply for DropDatabase {
 
 impl fmt::Display for DropDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop database {}", self.name.escape_debug())
+        write!(f, "drop database {}", name::escape(&self.name))
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FILE_RESOURCES, insert};
 use crate::pb::internal::FileResourceInfo;
+use crate::state::catalog::name;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::cluster::{id, journal};
 use crate::state::engine::reply::FileResourceSet;
@@ -41,6 +42,6 @@ impl Apply for AddFileResource {
 
 impl fmt::Display for AddFileResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "add file resource {} path={}", self.name.escape_debug(), self.path.escape_debug())
+        write!(f, "add file resource {} path={}", name::escape(&self.name), name::escape(&self.path))
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FILE_RESOURCE_META, FILE_RESOURCES, bump_version, collections_using, has_unconsumed_drop};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::cluster::journal;
 use crate::state::engine::reply::FileResourceSet;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
@@ -46,6 +47,6 @@ impl Apply for RemoveFileResource {
 
 impl fmt::Display for RemoveFileResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "remove file resource {}", self.name.escape_debug())
+        write!(f, "remove file resource {}", name::escape(&self.name))
     }
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Altered;
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{collection, index_kind};
 use crate::state::cluster::worker;
@@ -65,10 +66,10 @@ impl Apply for AlterIndex {
 
 impl fmt::Display for AlterIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "alter index {} collection={}", self.name.escape_debug(), self.collection_id)?;
+        write!(f, "alter index {} collection={}", name::escape(&self.name), self.collection_id)?;
         for (key, value) in &self.set {
-            write!(f, " set={}={}", key.escape_debug(), value.escape_debug())?;
+            write!(f, " set={}={}", name::escape(key), name::escape(value))?;
         }
-        self.delete.iter().try_for_each(|key| write!(f, " delete={}", key.escape_debug()))
+        self.delete.iter().try_for_each(|key| write!(f, " delete={}", name::escape(key)))
     }
 }

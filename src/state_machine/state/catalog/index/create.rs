@@ -8,6 +8,7 @@ use super::Created;
 use super::rows::list;
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::catalog::param_key::METRIC_TYPE;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{collection, index_kind, memory, schema};
@@ -93,7 +94,7 @@ impl Apply for CreateIndex {
 impl fmt::Display for CreateIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let CreateIndex { collection_id, field_id, name, .. } = self;
-        write!(f, "create index {} collection={collection_id} field={field_id}", name.escape_debug())
+        write!(f, "create index {} collection={collection_id} field={field_id}", name::escape(name))
     }
 }
 

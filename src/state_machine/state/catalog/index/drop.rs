@@ -8,6 +8,7 @@ use super::Dropped;
 use super::rows::{list, remove};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{collection, schema};
 use crate::state::engine::tables::LOADS;
@@ -55,6 +56,6 @@ impl Apply for DropIndex {
 
 impl fmt::Display for DropIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop index {} collection={}", self.name.escape_debug(), self.collection_id)
+        write!(f, "drop index {} collection={}", name::escape(&self.name), self.collection_id)
     }
 }

@@ -11,6 +11,6 @@ pub use drop::DropPartition;
 pub(crate) use rows::{check_count, insert, lookup, put, remove_batch};
 
 fn full_name(database: &str, collection: &str, partition: &str) -> String {
-    let database = name::database_or_default(database).escape_debug();
-    format!("{database}.{}.{}", collection.escape_debug(), partition.escape_debug())
+    let database = name::escape(name::database_or_default(database));
+    format!("{database}.{}.{}", name::escape(collection), name::escape(partition))
 }

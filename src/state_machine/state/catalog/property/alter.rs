@@ -61,8 +61,8 @@ impl Apply for AlterCollectionProperties {
 /// Omits the values: some of them are secrets.
 impl fmt::Display for AlterCollectionProperties {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database).escape_debug();
-        let collection = self.collection.escape_debug();
+        let database = name::escape(name::database_or_default(&self.database));
+        let collection = name::escape(&self.collection);
         write!(f, "alter collection {database}.{collection}")?;
         fmt_keys(&self.set, &self.delete, f)
     }

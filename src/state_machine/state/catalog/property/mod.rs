@@ -9,6 +9,7 @@ use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
 use crate::state::Rules;
+use crate::state::catalog::name;
 use crate::state::engine::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 
 pub use alter::AlterCollectionProperties;
@@ -25,10 +26,10 @@ pub fn to_pairs(properties: &[store::Property]) -> Vec<KeyValuePair> {
 /// Prints which properties a command changes.
 pub(crate) fn fmt_keys(set: &Properties, delete: &[String], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     for (key, _) in set {
-        write!(f, " set={}", key.escape_debug())?;
+        write!(f, " set={}", name::escape(key))?;
     }
     for key in delete {
-        write!(f, " delete={}", key.escape_debug())?;
+        write!(f, " delete={}", name::escape(key))?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{MAX_FAILURE_CHARS, registry};
 use super::{Done, rows};
+use crate::state::catalog::name;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Records a failure, and aborts any backup in progress.
@@ -42,6 +43,6 @@ impl Apply for FailBackup {
 
 impl fmt::Display for FailBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "fail backup: {}", self.reason.escape_debug())
+        write!(f, "fail backup: {}", name::escape(&self.reason))
     }
 }

@@ -9,6 +9,7 @@ use super::rows::{parse_name, registry};
 use super::{BACKUPS, Done, rows};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 const MAX_ROW_BYTES: usize = 256 << 10;
@@ -64,6 +65,6 @@ impl Apply for KeepBackup {
 impl fmt::Display for KeepBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = store::Backup::decode(self.backup.as_slice()).unwrap_or_default().name;
-        write!(f, "keep backup {}", name.escape_debug())
+        write!(f, "keep backup {}", name::escape(&name))
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::{parse_name, registry};
 use super::{BACKUPS, Done, removals, rows};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,6 @@ impl Apply for RemoveBackup {
 
 impl fmt::Display for RemoveBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "remove backup {}", self.name.escape_debug())
+        write!(f, "remove backup {}", name::escape(&self.name))
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::{MAX_FAILURE_CHARS, registry};
 use super::{BACKUPS, Done, rows};
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Records the result of an operator's verification. `fault` is empty if the backup has passed.
@@ -37,7 +38,7 @@ impl Apply for RecordVerification {
 
 impl fmt::Display for RecordVerification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "verified backup {}: {}", self.name.escape_debug(), self.fault.escape_debug())
+        write!(f, "verified backup {}: {}", name::escape(&self.name), name::escape(&self.fault))
     }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{MAX_CHANGES, is_valid_name, setting_key};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, test_scaled};
 use crate::state::engine::reply::SettingsChanged;
 use crate::state::engine::tables::{SETTINGS, SETTINGS_META};
@@ -76,7 +77,7 @@ impl fmt::Display for ChangeSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("change settings")?;
         for (name, value) in self.changes() {
-            write!(f, " {}={}", if value.is_some() { "set" } else { "unset" }, name.escape_debug())?;
+            write!(f, " {}={}", if value.is_some() { "set" } else { "unset" }, name::escape(name))?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use super::Founded;
 use super::rows::RegistryWriter;
 use super::set_prefix::SetWorkerPrefix;
 use super::version::VersionRange;
+use crate::state::catalog::name;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader: like [`SetWorkerPrefix`], but also drains all workers, even later ones, of
@@ -37,6 +38,6 @@ impl Apply for ConfigureWorkers {
 impl fmt::Display for ConfigureWorkers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let versions = self.served.map_or("all".to_owned(), |served| served.to_string());
-        write!(f, "workers under={} versions={versions}", self.root.escape_debug())
+        write!(f, "workers under={} versions={versions}", name::escape(&self.root))
     }
 }

@@ -8,6 +8,7 @@ use roost_machine::kv::Read;
 use super::{all, parse_version, role_name};
 use crate::error::Rejection;
 use crate::pb::store::{self, WorkerRole};
+use crate::state::catalog::name;
 use crate::state::cluster::journal;
 use crate::state::engine::tables::{FIRST_USES, WORKERS};
 use crate::state::{ApplyError, CommandContext};
@@ -139,7 +140,7 @@ pub fn blocker(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> 
     let is_relevant = |worker: &&store::Worker| !(no_rollback && worker.refused) || worker.role() == WorkerRole::Proxy;
     if let Some(old) = workers.iter().filter(is_relevant).find(is_too_old) {
         let version = if old.version.is_empty() { "an unknown version" } else { &old.version };
-        return Ok(Some(format!("{} {} runs {}", role_name(old.role()), old.id, version.escape_debug())));
+        return Ok(Some(format!("{} {} runs {}", role_name(old.role()), old.id, name::escape(version))));
     }
     // While all 2.6 nodes are down, a 3.0 proxy alone must not be enough to block rollback.
     let is_new_node = |worker: &store::Worker| worker.role() != WorkerRole::Proxy && is_milvus3(&worker.version);

@@ -12,6 +12,7 @@ use super::{Registered, by_server_id, find, role_key};
 use crate::error::Rejection;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::{self, WorkerRole};
+use crate::state::catalog::name;
 use crate::state::engine::limits::{
     MAX_SESSION_BYTES, MAX_WORKER_REQUEST_BYTES, MAX_WORKER_TTL_S, MAX_WORKERS, MIN_WORKER_TTL_S, test_scaled,
 };
@@ -84,7 +85,7 @@ impl Apply for RegisterWorker {
 
 impl fmt::Display for RegisterWorker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "register worker role={} address={}", self.role, self.address.escape_debug())
+        write!(f, "register worker role={} address={}", self.role, name::escape(&self.address))
     }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Founded;
 use super::rows::RegistryWriter;
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -36,6 +37,6 @@ impl Apply for SetWorkerPrefix {
 
 impl fmt::Display for SetWorkerPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "workers under={}", self.root.escape_debug())
+        write!(f, "workers under={}", name::escape(&self.root))
     }
 }

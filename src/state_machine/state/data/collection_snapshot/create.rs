@@ -11,6 +11,7 @@ use crate::error::Rejection;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::state::catalog::collection;
+use crate::state::catalog::name;
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, MAX_SCANNED_BROADCASTS, test_scaled};
@@ -54,7 +55,7 @@ impl Apply for CreateSnapshot {
 
 impl fmt::Display for CreateSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "create snapshot {} collection={}", self.name.escape_debug(), self.collection_id)
+        write!(f, "create snapshot {} collection={}", name::escape(&self.name), self.collection_id)
     }
 }
 

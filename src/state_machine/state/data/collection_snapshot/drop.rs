@@ -9,6 +9,7 @@ use super::create::MAX_SNAPSHOTS;
 use super::{NAMES, SNAPSHOTS, SnapshotOutcome, SnapshotView, lifecycle, restore_job};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::limits::test_scaled;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -42,7 +43,7 @@ impl Apply for DropSnapshot {
 
 impl fmt::Display for DropSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop snapshot {} collection={}", self.name.escape_debug(), self.collection_id)
+        write!(f, "drop snapshot {} collection={}", name::escape(&self.name), self.collection_id)
     }
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BundleAddress, Created, export_job, lifecycle};
 use crate::pb::store::{self, ExportStage};
+use crate::state::catalog::name;
 use crate::state::cluster::id;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -49,6 +50,6 @@ impl Apply for ExportSnapshot {
 impl fmt::Display for ExportSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ExportSnapshot { collection_id, name, address } = self;
-        write!(f, "export snapshot {} collection={collection_id} to {address:?}", name.escape_debug())
+        write!(f, "export snapshot {} collection={collection_id} to {address:?}", name::escape(name))
     }
 }

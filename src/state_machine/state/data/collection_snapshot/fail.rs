@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EXPORTS, JOBS, SNAPSHOTS, SnapshotOutcome, export_job, lifecycle, restore_job};
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Aborts a restore or an export whose files are not all copied yet, or a snapshot that waits for its flush.
@@ -39,6 +40,6 @@ impl Apply for FailSnapshotJob {
 
 impl fmt::Display for FailSnapshotJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "fail restore job={}: {}", self.job, self.reason.escape_debug())
+        write!(f, "fail restore job={}: {}", self.job, name::escape(&self.reason))
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Created, PINS, SNAPSHOTS, SnapshotOutcome, lifecycle};
 use crate::pb::store;
 use crate::state::catalog::collection;
+use crate::state::catalog::name;
 use crate::state::cluster::{id, journal};
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -42,7 +43,7 @@ impl Apply for PinSnapshot {
 
 impl fmt::Display for PinSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "pin snapshot {} collection={} ms={}", self.name.escape_debug(), self.collection_id, self.for_ms)
+        write!(f, "pin snapshot {} collection={} ms={}", name::escape(&self.name), self.collection_id, self.for_ms)
     }
 }
 

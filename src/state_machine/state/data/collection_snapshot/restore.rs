@@ -58,9 +58,9 @@ impl Apply for RestoreSnapshot {
 
 impl fmt::Display for RestoreSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.name.escape_debug();
-        let database = self.database.escape_debug();
-        let new_name = self.new_name.escape_debug();
+        let name = name::escape(&self.name);
+        let database = name::escape(&self.database);
+        let new_name = name::escape(&self.new_name);
         write!(f, "restore snapshot {name} collection={} as {database}.{new_name}", self.collection_id)
     }
 }

@@ -8,6 +8,7 @@ use super::validate::{decode, define, require};
 use super::{BundleAddress, RestoreSnapshot};
 use crate::pb::store::{self, CollectionSnapshotState};
 use crate::state::catalog::collection::field_ids::has_dropped_field;
+use crate::state::catalog::name;
 use crate::state::catalog::{index_kind, schema};
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
@@ -65,8 +66,8 @@ impl Apply for RestoreBundle {
 
 impl fmt::Display for RestoreBundle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = self.restore.database.escape_debug();
-        let new_name = self.restore.new_name.escape_debug();
+        let database = name::escape(&self.restore.database);
+        let new_name = name::escape(&self.restore.new_name);
         write!(f, "restore bundle {:?} as {database}.{new_name}", self.address)
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::status::HOLD_CLONED;
 use super::{Done, status};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::cluster::backup;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -44,6 +45,6 @@ impl Apply for HoldGc {
 
 impl fmt::Display for HoldGc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "hold garbage collection: {}", self.reason.escape_debug())
+        write!(f, "hold garbage collection: {}", name::escape(&self.reason))
     }
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Done, PAUSES};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::limits::{MAX_NAME_BYTES, test_scaled};
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
@@ -64,7 +65,7 @@ impl Apply for PauseGc {
 impl fmt::Display for PauseGc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let PauseGc { collection_id, ticket, for_ms } = self;
-        write!(f, "pause garbage collection collection={collection_id} ticket={} ms={for_ms}", ticket.escape_debug())
+        write!(f, "pause garbage collection collection={collection_id} ticket={} ms={for_ms}", name::escape(ticket))
     }
 }
 
@@ -93,7 +94,7 @@ impl Apply for ResumeGc {
 
 impl fmt::Display for ResumeGc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "resume garbage collection collection={} ticket={}", self.collection_id, self.ticket.escape_debug())
+        write!(f, "resume garbage collection collection={} ticket={}", self.collection_id, name::escape(&self.ticket))
     }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::tables::IMPORT_JOBS;
 use super::{ImportOutcome, end};
 use crate::pb::store::ImportStage;
+use crate::state::catalog::name;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Ends a job without making any rows visible. Operators also use it to abort a job.
@@ -39,6 +40,6 @@ impl Apply for FailImport {
 
 impl fmt::Display for FailImport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "import fail {}: {}", self.job, self.reason.escape_debug())
+        write!(f, "import fail {}: {}", self.job, name::escape(&self.reason))
     }
 }

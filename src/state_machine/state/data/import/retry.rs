@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ImportOutcome;
 use super::tables::IMPORT_JOBS;
+use crate::state::catalog::name;
 use crate::state::data::task::truncate_reason;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -37,6 +38,6 @@ impl Apply for RetryImport {
 
 impl fmt::Display for RetryImport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "import retry {}: {}", self.job, self.reason.escape_debug())
+        write!(f, "import retry {}: {}", self.job, name::escape(&self.reason))
     }
 }

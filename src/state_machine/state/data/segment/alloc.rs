@@ -9,6 +9,7 @@ use super::{Done, format, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::tables::SEGMENTS;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -52,7 +53,7 @@ impl Apply for AllocSegment {
 
 impl fmt::Display for AllocSegment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "alloc segment id={} vchannel={}", self.segment_id, self.vchannel.escape_debug())
+        write!(f, "alloc segment id={} vchannel={}", self.segment_id, name::escape(&self.vchannel))
     }
 }
 

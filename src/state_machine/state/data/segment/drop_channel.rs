@@ -9,6 +9,7 @@ use super::channel::{DROPPED_TS, LIVE_STATES, check_vchannel_name, collection_of
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::msg::MsgPosition;
 use crate::state::catalog::collection::{closing, undrop};
+use crate::state::catalog::name;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, SEGMENTS};
@@ -52,7 +53,7 @@ impl Apply for DropChannel {
 
 impl fmt::Display for DropChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop vchannel {}", self.vchannel.escape_debug())
+        write!(f, "drop vchannel {}", name::escape(&self.vchannel))
     }
 }
 

@@ -9,6 +9,7 @@ use super::channel::{
 };
 use super::position::{WalPosition, is_message_id};
 use super::{Done, sweep_channel};
+use crate::state::catalog::name;
 use crate::state::engine::tables::CHECKPOINTS;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
@@ -48,7 +49,7 @@ impl fmt::Display for SaveCheckpoints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "save checkpoints node={}", self.node)?;
         for (vchannel, position) in &self.positions {
-            write!(f, " {}={}", vchannel.escape_debug(), position.timestamp)?;
+            write!(f, " {}={}", name::escape(vchannel), position.timestamp)?;
         }
         Ok(())
     }

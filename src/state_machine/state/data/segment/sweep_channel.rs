@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::channel::{LIVE_STATES, collection_of};
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::data::collection_snapshot;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
@@ -35,7 +36,7 @@ impl Apply for SweepChannel {
 
 impl fmt::Display for SweepChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "sweep vchannel {}", self.vchannel.escape_debug())
+        write!(f, "sweep vchannel {}", name::escape(&self.vchannel))
     }
 }
 

@@ -9,6 +9,7 @@ use super::{deletes, exclusion, queue};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store::{self, CollectionState, TaskKind};
+use crate::state::catalog::name;
 use crate::state::cluster::id;
 use crate::state::engine::tables::{COLLECTIONS, SEGMENTS};
 use crate::state::{ApplyError, CommandContext, Event};
@@ -126,6 +127,6 @@ pub(super) fn fmt_specs(f: &mut fmt::Formatter<'_>, specs: &[CompactionSpec]) ->
             store::TaskKind::L0Compaction => "deletes".to_owned(),
             other => other.as_str_name().trim_start_matches("TASK_KIND_").to_lowercase(),
         };
-        write!(f, " {kind} {} partition={partition_id} ids={inputs:?}", vchannel.escape_debug())
+        write!(f, " {kind} {} partition={partition_id} ids={inputs:?}", name::escape(vchannel))
     })
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskOutcome;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CLUSTERINGS, PARTITION_STATS};
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
@@ -46,6 +47,6 @@ impl Apply for EndClustering {
 impl fmt::Display for EndClustering {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let EndClustering { vchannel, partition_id, version, .. } = self;
-        write!(f, "end clustering {version} {} partition={partition_id}", vchannel.escape_debug())
+        write!(f, "end clustering {version} {} partition={partition_id}", name::escape(vchannel))
     }
 }

@@ -11,6 +11,7 @@ use super::queue::live_inputs;
 use super::{TaskOutcome, totals};
 use crate::pb::common::IndexState;
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
+use crate::state::catalog::name;
 use crate::state::engine::tables::{SEGMENT_INDEXES, TASKS};
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
@@ -52,6 +53,6 @@ impl Apply for FailTask {
 
 impl fmt::Display for FailTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "fail work {} attempt={}: {}", self.id, self.attempt, self.reason.escape_debug())
+        write!(f, "fail work {} attempt={}: {}", self.id, self.attempt, name::escape(&self.reason))
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::fail::FailTask;
 use super::{TaskOutcome, failure, queue};
 use crate::pb::store::{self, TaskKind};
+use crate::state::catalog::name;
 use crate::state::engine::tables::TASKS;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -49,7 +50,7 @@ impl Apply for FailAttempt {
 impl fmt::Display for FailAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let FailAttempt { id, attempt, reason, is_final } = self;
-        write!(f, "fail attempt {attempt} of work {id} is_final={is_final}: {}", reason.escape_debug())
+        write!(f, "fail attempt {attempt} of work {id} is_final={is_final}: {}", name::escape(reason))
     }
 }
 

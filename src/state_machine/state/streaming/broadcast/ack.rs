@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Acked, on_ack, task};
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::limits::MAX_CHECKPOINT_BYTES;
 use crate::state::engine::tables::BROADCASTS;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
@@ -75,7 +76,7 @@ impl fmt::Display for AckBroadcast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ack broadcast id={}", self.id)?;
         for (vchannel, _) in &self.checkpoints {
-            write!(f, " vchannel={}", vchannel.escape_debug())?;
+            write!(f, " vchannel={}", name::escape(vchannel))?;
         }
         if self.finish { f.write_str(" finish") } else { Ok(()) }
     }

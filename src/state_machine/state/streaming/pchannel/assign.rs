@@ -13,6 +13,7 @@ use super::validate::check_count;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
+use crate::state::catalog::name;
 use crate::state::engine::limits::{MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, test_scaled};
 use crate::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
@@ -62,7 +63,7 @@ impl fmt::Display for AssignPChannels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("assign pchannels")?;
         for AssignPChannel { name, term, node } in &self.assignments {
-            write!(f, " {}@{term}->{node}", name.escape_debug())?;
+            write!(f, " {}@{term}->{node}", name::escape(name))?;
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use super::publish::publish;
 use super::read::{find, streaming_meta, streaming_node};
 use super::validate::display_name;
 use crate::error::Rejection;
+use crate::state::catalog::name;
 use crate::state::engine::tables::PCHANNEL_ROWS;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -50,7 +51,7 @@ impl Apply for PinPChannel {
 
 impl fmt::Display for PinPChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.name.escape_debug();
+        let name = name::escape(&self.name);
         match self.node {
             Some(node) => write!(f, "pin pchannel {name} node={node}"),
             None => write!(f, "unpin pchannel {name}"),

@@ -10,6 +10,7 @@ use super::read::streaming_meta;
 use super::validate::display_name;
 use crate::error::Rejection;
 use crate::state::catalog::channel;
+use crate::state::catalog::name;
 use crate::state::engine::limits::MAX_CHANNEL_PREFIX_BYTES;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -49,6 +50,6 @@ impl Apply for SetChannelPrefix {
 
 impl fmt::Display for SetChannelPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "name pchannels {}", self.prefix.escape_debug())
+        write!(f, "name pchannels {}", name::escape(&self.prefix))
     }
 }

@@ -10,6 +10,7 @@ use super::read::{find, streaming_meta};
 use super::validate::check_count;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
+use crate::state::catalog::name;
 use crate::state::cluster::journal;
 use crate::state::engine::limits::MAX_PCHANNEL_BATCH;
 use crate::state::engine::tables::PCHANNEL_ROWS;
@@ -47,7 +48,7 @@ pub(super) fn transition(
 pub(super) fn write_terms(f: &mut fmt::Formatter<'_>, verb: &str, channels: &[(String, i64)]) -> fmt::Result {
     f.write_str(verb)?;
     for (name, term) in channels {
-        write!(f, " {}@{term}", name.escape_debug())?;
+        write!(f, " {}@{term}", name::escape(name))?;
     }
     Ok(())
 }

@@ -96,6 +96,6 @@ fn find_restorable(ctx: &CommandContext<'_, '_>, id: i64) -> Result<store::Dropp
 
 impl fmt::Display for UndropCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "undrop collection id={} as {}", self.collection_id, self.name.escape_debug())
+        write!(f, "undrop collection id={} as {}", self.collection_id, name::escape(&self.name))
     }
 }

@@ -12,6 +12,7 @@ use super::config::{decode_config, pchannels, put};
 use crate::error::Rejection;
 use crate::pb::common::ReplicateConfiguration;
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::tables::REPLICATION;
 use crate::state::streaming::broadcast::Replicated;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
@@ -90,6 +91,6 @@ impl Apply for ReplicatedUpdate {
 
 impl fmt::Display for ReplicatedUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "replicated configuration broadcast={} vchannel={}", self.broadcast_id, self.vchannel.escape_debug())
+        write!(f, "replicated configuration broadcast={} vchannel={}", self.broadcast_id, name::escape(&self.vchannel))
     }
 }

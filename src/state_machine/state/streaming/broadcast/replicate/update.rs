@@ -11,6 +11,7 @@ use crate::error::Rejection;
 use crate::pb::common::{MilvusCluster, ReplicateConfiguration};
 use crate::pb::messages::{AlterReplicateConfigMessageBody, AlterReplicateConfigMessageHeader, MessageType};
 use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::engine::tables::{REPLICATION, STREAMING};
 use crate::state::streaming::broadcast::lock::ResourceKey;
 use crate::state::streaming::broadcast::submit::SubmitBroadcast;
@@ -83,7 +84,7 @@ impl Apply for UpdateReplication {
 impl fmt::Display for UpdateReplication {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let UpdateReplication { configuration, cluster_id, force_promote } = self;
-        let cluster = cluster_id.escape_debug();
+        let cluster = name::escape(cluster_id);
         write!(f, "replicate bytes={} cluster={cluster} force_promote={force_promote}", configuration.len())
     }
 }
