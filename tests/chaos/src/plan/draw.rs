@@ -25,8 +25,16 @@ const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Expor
 const TROUBLED_WORKERS: [&[u8]; 6] =
     [&WORKERS, &STREAMING_NODES, &STREAMING_NODES, &QUERY_NODES, &DATA_NODES, &PROXIES];
 
-/// These do little alone. Each may last for the whole run, so that all other troubles meet it.
-const BACKGROUNDS: [Kind; 3] = [Kind::TimeOutProposals, Kind::KeepChannels, Kind::StuckLoads];
+/// Most work goes on under these. Each may last for most of the run, so that all actions and other troubles meet it.
+const BACKGROUNDS: [(Kind, &[u8]); 6] = [
+    (Kind::TimeOutProposals, &[]),
+    (Kind::KeepChannels, &STREAMING_NODES),
+    (Kind::StuckLoads, &QUERY_NODES),
+    (Kind::TakeMemory, &QUERY_NODES),
+    (Kind::FillWorkerDisk, &DATA_NODES),
+    (Kind::ClosedPort, &PROXIES),
+];
+const BACKGROUND_CHANCE: f64 = 0.17;
 
 /// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
 const TUNINGS: [&[(&str, &str)]; 8] = [
@@ -175,13 +183,21 @@ impl Draw<'_> {
             };
             troubles.push(self.trouble(kind, (at * 1e3).round() / 1e3, cluster.nodes, victim));
         }
-        for kind in BACKGROUNDS.into_iter().filter(|kind| kinds.contains(kind)) {
-            if self.chance(0.5) {
-                troubles.push(Trouble { lasts: self.seconds, ..self.trouble(kind, 0.0, cluster.nodes, victim) });
-            }
-        }
+        troubles.extend(self.backgrounds(cluster, victim));
         troubles.retain(|trouble| trouble.at < self.seconds);
         troubles.sort_by(|one, other| one.at.total_cmp(&other.at));
+        troubles
+    }
+
+    fn backgrounds(&mut self, cluster: &Setup, victim: u8) -> Vec<Trouble> {
+        let mut troubles = Vec::new();
+        for (kind, workers) in BACKGROUNDS {
+            if self.allows(kind, cluster) && self.chance(BACKGROUND_CHANCE) {
+                self.workers = workers;
+                let at = self.rng.random_range(0.0..self.seconds / 3.0).round();
+                troubles.push(Trouble { lasts: self.seconds, ..self.trouble(kind, at, cluster.nodes, victim) });
+            }
+        }
         troubles
     }
 
@@ -211,6 +227,8 @@ impl Draw<'_> {
         let strength = kind.strengths().map_or(0.0, |(least, most)| self.number(least, most));
         let hits = match kind.scope() {
             Scope::Victim => vec![victim],
+            // What hits only one worker of a role is often not felt, because the other takes over.
+            Scope::Workers(_) if self.chance(0.25) => self.targets(kind),
             Scope::Workers(_) => self.some(&self.targets(kind)),
             _ if self.chance(0.3) => nodes.sample(&mut self.rng, 1).copied().collect(),
             _ => self.some(&nodes),

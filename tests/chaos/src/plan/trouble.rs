@@ -113,7 +113,7 @@ pub enum Kind {
     /// Its WALs close after each this many seconds, as after an error of the message queue.
     LoseChannels,
     StuckLoads,
-    /// Something else holds this percentage of it.
+    /// Something else holds all but this percentage of it.
     TakeMemory,
     FillWorkerDisk,
     /// An operator has drained or frozen it. No seed draws this and the next two.
@@ -174,7 +174,7 @@ impl Kind {
             FailStore => Some((1.0, 100.0)),
             Reset => Some((0.01, 10.0)),
             LoseChannels => Some((1.0, 30.0)),
-            TakeMemory => Some((60.0, 100.0)),
+            TakeMemory => Some((2.0, 30.0)),
             _ => None,
         }
     }

@@ -120,7 +120,7 @@ fn impair_worker(trouble: &Trouble, worker: &mut WorkerFaults) {
         RejectChannels => knobs.reject = StreamingCode::Inner.into(),
         KeepChannels => knobs.keeps_channels = true,
         StuckLoads => knobs.stuck_loads = true,
-        TakeMemory => knobs.taken_memory_percent = knobs.taken_memory_percent.max(trouble.strength.ceil() as u32),
+        TakeMemory => knobs.taken_memory_percent = knobs.taken_memory_percent.max(100 - trouble.strength as u32),
         FillWorkerDisk => knobs.full_disk = true,
         _ => {}
     }

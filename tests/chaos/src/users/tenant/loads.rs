@@ -6,7 +6,7 @@ use roost_state_machine::pb::common::{IndexState, KeyValuePair, LoadState};
 use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient as Milvus;
 use roost_state_machine::pb::milvus::*;
 
-use super::{Collection, Tenant, any_present};
+use super::{Collection, Tenant, any_present, count_present};
 use crate::history::{Answer, Change, Id, Object, Request, Work};
 use crate::plan::logarithmic;
 use crate::support::client::new_index;
@@ -115,7 +115,7 @@ impl Tenant {
         self.change(collection.goal("it gets an idle timeout", Work::Catalog), &[], attempt).await;
     }
 
-    async fn look_at_partitions(&self, collection: &Collection) -> Outcome<()> {
+    pub(super) async fn look_at_partitions(&self, collection: &Collection) -> Outcome<()> {
         let known = Vec::from_iter(collection.partitions.borrow().keys().copied());
         let objects =
             Vec::from_iter(known.iter().map(|id| (Object::Partition(collection.number, *id), partition_name(*id))));
@@ -127,8 +127,17 @@ impl Tenant {
         Ok(())
     }
 
+    /// As those do who keep a partition for each day.
+    pub(super) async fn rotate_partitions(self: &Rc<Self>, collection: &Rc<Collection>) {
+        if count_present(&collection.partitions) < rand::random_range(1..PARTITIONS_MAX) {
+            return self.add_partition(collection).await;
+        }
+        self.drop_partition(collection).await;
+        self.glance_at(collection).await;
+    }
+
     pub(super) async fn add_partition(&self, collection: &Collection) {
-        if collection.partitions.borrow().values().filter(|is_present| **is_present).count() >= PARTITIONS_MAX {
+        if count_present(&collection.partitions) >= PARTITIONS_MAX {
             return;
         }
         let partition = self.user.history.next_id();

@@ -74,6 +74,10 @@ fn any_present(known: &RefCell<BTreeMap<Id, bool>>) -> Option<Id> {
     known.borrow().iter().filter(|(_, is_present)| **is_present).map(|(id, _)| *id).choose(&mut rand::rng())
 }
 
+fn count_present(known: &RefCell<BTreeMap<Id, bool>>) -> usize {
+    known.borrow().values().filter(|is_present| **is_present).count()
+}
+
 /// A task that has panicked would otherwise only stop checking.
 fn resume_panic(result: Result<(), JoinError>) {
     if let Err(Ok(panic)) = result.map_err(JoinError::try_into_panic) {

@@ -72,6 +72,9 @@ impl Tenant {
             Action::TwoPhaseImport => {
                 self.aside(collection, "import", async |tenant, it| tenant.import(it, true).await)
             }
+            Action::AddPartition | Action::DropPartition => {
+                self.aside(collection, "rotation", Tenant::rotate_partitions)
+            }
             _ => {}
         }
     }
@@ -285,8 +288,11 @@ impl Tenant {
     async fn submit_import(&self, collection: &Collection, partition: Id, request: &ImportFiles) -> Option<i64> {
         let mut job = None;
         let attempt = async || {
-            if partition != 0 && collection.partitions.borrow().get(&partition) != Some(&true) {
-                return Ok(());
+            if partition != 0 {
+                self.look_at_partitions(collection).await?;
+                if collection.partitions.borrow().get(&partition) != Some(&true) {
+                    return Ok(());
+                }
             }
             job = call!(self.catalog, Rows::import, request.clone())?.tasks.pop();
             until(rand::random_bool(0.8), "the answer is lost")

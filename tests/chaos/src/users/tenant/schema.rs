@@ -11,7 +11,7 @@ use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient 
 use roost_state_machine::pb::milvus::*;
 use roost_state_machine::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
 
-use super::{Collection, Tenant, any_present};
+use super::{Collection, Tenant, any_present, count_present};
 use crate::history::{Object, Work};
 use crate::plan::Action;
 use crate::users::session::{Outcome, call, until};
@@ -60,7 +60,7 @@ impl Tenant {
             // It is refused unless all segments have Storage V3, which the operator decides.
             Action::AddText => drop(self.try_add(collection, &new_field(TEXT, DataType::Text)).await),
             Action::AddFunction => self.add_function(collection).await,
-            _ if collection.fields.borrow().values().filter(|is_present| **is_present).count() >= FIELDS_MAX => {}
+            _ if count_present(&collection.fields) >= FIELDS_MAX => {}
             _ => {
                 let id = self.user.history.next_id();
                 collection.fields.borrow_mut().insert(id, false);
