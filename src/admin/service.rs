@@ -53,6 +53,11 @@ impl AdminService {
         status::cluster_status(self.node.as_ref(), self.client.as_ref()).await
     }
 
+    /// Returns when this voter leads.
+    pub async fn transfer_leadership(&self, to: u64) -> Result<(), AdminError> {
+        leader::transfer(self.node.as_ref(), LeaderTransferRequest { to: Some(to), timeout_ms: 0 }).await.map(drop)
+    }
+
     async fn disarm_alarms(&self, request: AlarmDisarmRequest) -> Result<AlarmDisarmResponse, AdminError> {
         let status = self.node.status()?;
         leader::ensure_leader(&status)?;

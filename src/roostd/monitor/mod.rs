@@ -6,7 +6,7 @@
 //! - `events` reads the event journal; `tables` checks the state machine's consistency.
 //! - `metrics` and `health_gauges` serve Prometheus; `diagnostics` returns a member's metrics and log lines.
 //! - `calls` records RPC counts and latencies; `inventory` tracks collection sizes.
-//! - `demand` remembers which proxies check users.
+//! - `demand` remembers which proxies check users; `reach` moves a leader that is cut off from Milvus.
 
 pub mod calls;
 pub mod demand;
@@ -22,6 +22,7 @@ mod health_gauges;
 mod names;
 mod poller;
 mod problems;
+mod reach;
 mod reports;
 mod rounds;
 mod start_times;
@@ -35,7 +36,7 @@ use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use roost_admin::AdminService;
 use roost_cluster::call::Call;
-use roost_cluster::call_error::to_grpc;
+use roost_cluster::call_error::{CallError, to_grpc};
 use roost_cluster::metastore::Metastore;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::peers::Peers;
@@ -59,8 +60,8 @@ use roost_rootcoord::RootCoordService;
 use roost_state_machine::pb::monitor::monitor_server::{self, MonitorServer};
 use roost_state_machine::pb::monitor::{
     CheckHealthRequest, CheckHealthResponse, CheckTablesRequest, CheckTablesResponse, LeaderReport,
-    ListProblemsRequest, ListProblemsResponse, ReadDiagnosticsRequest, ReadDiagnosticsResponse, ReadEventsRequest,
-    ReadEventsResponse, ReadLeaderReportRequest,
+    ListProblemsRequest, ListProblemsResponse, ReachWorkersRequest, ReachWorkersResponse, ReadDiagnosticsRequest,
+    ReadDiagnosticsResponse, ReadEventsRequest, ReadEventsResponse, ReadLeaderReportRequest,
 };
 use tokio::sync::Semaphore;
 use tonic::service::Routes;
@@ -103,6 +104,8 @@ pub struct Monitor {
     event_waiters: Arc<Semaphore>,
     /// Allows only one full consistency check at a time.
     table_check: Arc<Semaphore>,
+    /// The same for `ReachWorkers`, which holds many sockets.
+    reach_check: Arc<Semaphore>,
     cache: Arc<poller::HealthCache>,
 }
 
@@ -140,6 +143,7 @@ impl Monitor {
             settings,
             event_waiters: Arc::new(Semaphore::new(EVENT_WAITERS_MAX)),
             table_check: Arc::new(Semaphore::new(1)),
+            reach_check: Arc::new(Semaphore::new(1)),
             cache: Arc::default(),
         }
     }
@@ -154,6 +158,7 @@ impl Monitor {
             MethodSpec::leader("CheckHealth").unaudited().viewer(),
             MethodSpec::local("ListProblems").unaudited().viewer(),
             MethodSpec::local("ReadLeaderReport").unaudited().viewer(),
+            MethodSpec::local("ReachWorkers").unaudited(),
             // Admin only, because log lines contain callers' names and addresses.
             MethodSpec::local("ReadDiagnostics"),
             MethodSpec::local("CheckTables").unaudited().viewer(),
@@ -195,6 +200,11 @@ impl monitor_server::Monitor for Monitor {
         Ok(Response::new(self.leader_report(request.into_inner()).await))
     }
 
+    async fn reach_workers(&self, _: Request<ReachWorkersRequest>) -> Result<Response<ReachWorkersResponse>, Status> {
+        let reached = self.reached_workers().await.map_err(CallError::from);
+        to_grpc(reached.map(|addresses| ReachWorkersResponse { addresses: addresses.into_iter().collect() }))
+    }
+
     async fn read_diagnostics(
         &self,
         request: Request<ReadDiagnosticsRequest>,
@@ -218,6 +228,7 @@ impl Component for Monitor {
             tokio::select! {
                 () = monitor.poll_members() => {}
                 () = monitor.poll_as_leader() => {}
+                () = monitor.stay_in_reach() => {}
                 _ = shutdown.requested() => {}
             }
         })

@@ -37,7 +37,7 @@ const WATCH_WINDOW: Duration = Duration::from_secs(10);
 const MEMBER_POLL: Pace<Duration> = Pace { watched: Duration::from_millis(500), idle: Duration::from_secs(2) };
 const LEADER_POLL: Pace<Duration> = Pace { watched: Duration::from_secs(1), idle: Duration::from_secs(4) };
 /// Each leader round calls every worker, so the delay between rounds grows with the worker count.
-const DELAY_PER_WORKER: Duration = Duration::from_millis(20);
+pub(super) const DELAY_PER_WORKER: Duration = Duration::from_millis(20);
 const FRESHNESS: Pace<Freshness> = Pace {
     watched: Freshness { factor: 20, age_max: Duration::from_secs(5) },
     idle: Freshness { factor: 400, age_max: Duration::from_secs(45) },
@@ -172,7 +172,7 @@ impl Monitor {
         LeaderReport { fresh, ..self.cache.recent_report().unwrap_or_default() }
     }
 
-    fn term_as_leader(&self) -> Option<u64> {
+    pub(super) fn term_as_leader(&self) -> Option<u64> {
         let leadership = *self.raft.leadership().borrow();
         leadership.is_self.then_some(leadership.term)
     }

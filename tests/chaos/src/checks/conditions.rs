@@ -37,6 +37,8 @@ pub struct Conditions {
     pub nodes: Vec<u8>,
     /// Whether any goal was reached yet.
     pub is_founded: bool,
+    /// The last release's leader stays in office when it is cut off from the workers.
+    is_older: bool,
     /// With the time at which each began.
     active: BTreeMap<Id, (Time, Trouble)>,
     /// With the time at which each ended.
@@ -45,7 +47,13 @@ pub struct Conditions {
 
 impl Conditions {
     pub fn new(setup: &Setup) -> Self {
-        Conditions { nodes: (1..=setup.nodes).collect(), is_founded: false, active: BTreeMap::new(), ended: Vec::new() }
+        Conditions {
+            nodes: (1..=setup.nodes).collect(),
+            is_founded: false,
+            is_older: setup.is_older,
+            active: BTreeMap::new(),
+            ended: Vec::new(),
+        }
     }
 
     pub fn begin(&mut self, now: Time, id: Id, trouble: Trouble) {
@@ -98,7 +106,10 @@ impl Conditions {
         // A leader stays in office although its proposals fail.
         let times_out =
             |trouble: &Trouble| trouble.kind == TimeOutProposals && trouble.strength > BEARABLE_TIMEOUTS_PPM;
-        if !self.have_quorum() || self.active().any(times_out) || (needs_store(work) && has(&[FailStore, HangStore])) {
+        if self.quorums().next().is_none()
+            || self.active().any(times_out)
+            || (needs_store(work) && has(&[FailStore, HangStore]))
+        {
             return false;
         }
         let needed: &[&[u8]] = match work {
@@ -110,8 +121,23 @@ impl Conditions {
         };
         // Milvus' own quotas stop the writes while a query node is full.
         let is_denied = [Work::Write, Work::Task].contains(&work) && has(&[WritesDenied, TakeMemory]);
-        let reaches_workers = !self.active().any(|trouble| breaks(trouble) && touches(trouble, WORKERS_HOST));
-        !is_denied && !has(&[Handover]) && reaches_workers && needed.iter().all(|role| self.has_working(role))
+        !is_denied && !has(&[Handover]) && self.can_lead_workers() && needed.iter().all(|role| self.has_working(role))
+    }
+
+    /// Whether the leadership can come to a node that reaches the workers.
+    fn can_lead_workers(&self) -> bool {
+        // No node can tell from its own side that connections break, or that only the calls to it are lost.
+        let is_hidden =
+            |trouble: &Trouble| trouble.kind != Cut || trouble.port == Some(Port::Internal) || self.is_older;
+        let mut broken = self.active().filter(|trouble| breaks(trouble) && touches(trouble, WORKERS_HOST));
+        let reaches = |node: &u8| self.is_open(WORKERS_HOST, *node);
+        let numbers = &self.nodes;
+        let are_linked = numbers.iter().all(|one| numbers.iter().all(|other| self.is_linked(*one, *other)));
+        !broken.any(is_hidden)
+            && self.quorums().any(|group| {
+                group.iter().any(|node| reaches(node) && self.is_open(USERS_HOST, *node))
+                    && (are_linked || group.iter().all(reaches))
+            })
     }
 
     fn has_working(&self, role: &[u8]) -> bool {
@@ -121,20 +147,28 @@ impl Conditions {
         !suffers(&WORKER_STALLS, role) && role.iter().any(|worker| !suffers(&WORKER_LOSSES, &[*worker]))
     }
 
-    /// Whether a majority of sound nodes reach each other, and users reach one of them.
-    fn have_quorum(&self) -> bool {
-        let is_cut = |one: u8, other: u8, port: Port| {
-            let mut cuts = self.active().filter(|trouble| breaks(trouble) && trouble.port.is_none_or(|it| it == port));
-            cuts.any(|cut| cut.links().iter().any(|link| [(one, other), (other, one)].contains(link)))
-        };
-        let is_linked = |one: u8, other: u8| [Port::Peer, Port::Internal].iter().all(|port| !is_cut(one, other, *port));
-        let is_open = |node: &u8| [Port::Client, Port::Internal].iter().all(|port| !is_cut(USERS_HOST, *node, *port));
-        (0..1u32 << self.nodes.len()).any(|mask| {
-            let group = Vec::from_iter(self.nodes.iter().copied().filter(|node| mask >> (node - 1) & 1 == 1));
+    /// Returns the majorities of sound nodes that reach each other, and of which users reach one.
+    fn quorums(&self) -> impl Iterator<Item = Vec<u8>> {
+        let group = |mask: u32| Vec::from_iter(self.nodes.iter().copied().filter(|node| mask >> (node - 1) & 1 == 1));
+        (0..1 << self.nodes.len()).map(group).filter(|group| {
+            let is_linked = |one: u8| group.iter().all(|other| self.is_linked(one, *other));
             group.len() * 2 > self.nodes.len()
-                && group.iter().any(is_open)
-                && group.iter().all(|one| self.is_sound(*one) && group.iter().all(|other| is_linked(*one, *other)))
+                && group.iter().any(|node| self.is_open(USERS_HOST, *node))
+                && group.iter().all(|one| self.is_sound(*one) && is_linked(*one))
         })
+    }
+
+    fn is_linked(&self, one: u8, other: u8) -> bool {
+        [Port::Peer, Port::Internal].iter().all(|port| !self.is_cut(one, other, *port))
+    }
+
+    fn is_open(&self, caller: u8, node: u8) -> bool {
+        [Port::Client, Port::Internal].iter().all(|port| !self.is_cut(caller, node, *port))
+    }
+
+    fn is_cut(&self, one: u8, other: u8, port: Port) -> bool {
+        let mut cuts = self.active().filter(|trouble| breaks(trouble) && trouble.port.is_none_or(|it| it == port));
+        cuts.any(|cut| cut.links().iter().any(|link| [(one, other), (other, one)].contains(link)))
     }
 
     fn is_sound(&self, node: u8) -> bool {
@@ -197,6 +231,9 @@ mod tests {
         assert!(allow(&[Trouble::of(CrashWorker, &[1, 3, 5, 7])], Work::Task));
         let no_query_nodes = [Trouble::of(CrashWorker, &[3]), Trouble::of(PauseWorker, &[4])];
         assert!(allow(&no_query_nodes, Work::Write) && !allow(&no_query_nodes, Work::Query));
+        let cut_off = |nodes: &[u8]| Trouble { to: vec![WORKERS_HOST], ..Trouble::of(Cut, nodes) };
+        assert!(allow(&[cut_off(&[1, 2])], Work::Query));
+        assert!(!allow(&[cut_off(&[1, 2]), Trouble::of(Kill, &[3])], Work::Query));
         let hung_store = [Trouble::of(HangStore, &[1, 2, 3])];
         assert!(allow(&hung_store, Work::Query) && !allow(&hung_store, Work::Copy));
     }
