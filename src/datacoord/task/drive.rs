@@ -104,6 +104,8 @@ impl TermContext {
                 TaskStatus::Finished(output, written) => {
                     let storage = &config.object_storage;
                     match self.manifests.finish_task(&self.leader, storage, task, output, &written).await {
+                        // The proposal has had its effect although it has timed out.
+                        Err(AttemptError::Raft(_)) if self.is_cancelled(task)? => break Ok(()),
                         // After a failed proposal, the next leader may still need the result.
                         Err(error @ AttemptError::Raft(_)) => return Err(error),
                         Ok(FinishOutcome::Outdated) => {
