@@ -219,9 +219,8 @@ impl<M: Machine> Host<M> {
         let task = self.handle.spawn(async move {
             // A core that has already stopped returns an error.
             let _ = node.raft.shutdown().await;
-            if let Err(error) = node.wal.barrier().await {
-                tracing::warn!(%error, "could not sync the Raft log while stopping");
-            }
+            // A failed sync aborts the process.
+            let _ = node.wal.barrier().await;
         });
         let _ = tokio::time::timeout(STOP_TIMEOUT, task).await;
     }
