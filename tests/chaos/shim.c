@@ -136,6 +136,8 @@ static void stall(void) {
     errno = before;
 }
 
+static int listing_fails(int fd);
+
 /* Rust's standard library waits until a time of the monotonic clock, which it calculates from the changed clock. This
  * converts that time back. */
 long syscall(long number, ...) {
@@ -145,6 +147,7 @@ long syscall(long number, ...) {
     for (int i = 0; i < 6; i++) words[i] = va_arg(rest, long);
     va_end(rest);
     if (!real_syscall) find_real();
+    if (number == SYS_getdents64 && listing_fails((int)words[0])) return -1;
     struct timespec until;
     int until_monotonic = FUTEX_WAIT_BITSET | FUTEX_PRIVATE_FLAG;
     if (number == SYS_futex && (int)words[1] == until_monotonic && words[3] && control && control->paused_ns) {
@@ -334,6 +337,14 @@ static int store_refuses(const char *path) {
     if (rand() % 100 >= control->store_refused_percent) return 0;
     errno = EAGAIN;
     return 1;
+}
+
+/* walkdir reads a directory without opendir. */
+static int listing_fails(int fd) {
+    if (!control || !(control->store_hangs || control->store_delay_us)) return 0;
+    char link[32], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    return readlink(link, path, sizeof path - 1) > 0 && store_refuses(path);
 }
 
 DIR *opendir(const char *path) {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr};
+use std::mem::offset_of;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Mutex, PoisonError};
 
-use libc::{DIR, c_char, c_int, dirent64, mode_t, off_t};
+use libc::{DIR, c_char, c_int, c_long, dirent64, mode_t, off_t};
 
 use crate::descriptors::{self, DescriptionKind};
 use crate::libc_calls::{libc_result, real};
@@ -98,6 +99,21 @@ unsafe fn sorted_entries(dir: *mut DIR) -> Vec<dirent64> {
     }
     entries.sort_by(|a, b| CStr::from_ptr(a.d_name.as_ptr()).cmp(CStr::from_ptr(b.d_name.as_ptr())));
     entries
+}
+
+/// Sorts the result of one getdents64, which has all entries of a directory with up to some hundred.
+pub unsafe fn sort_records(buffer: *mut u8, length: c_long) -> c_long {
+    let Ok(bytes @ 1..) = usize::try_from(length) else { return length };
+    let buffer = std::slice::from_raw_parts_mut(buffer, bytes);
+    let mut rest = &*buffer;
+    let mut records = Vec::new();
+    while let Some(&[low, high]) = rest.get(offset_of!(dirent64, d_reclen)..offset_of!(dirent64, d_type)) {
+        records.extend(rest.split_off(..usize::from(u16::from_ne_bytes([low, high]))));
+    }
+    records.sort_by_key(|record| &record[offset_of!(dirent64, d_name)..]);
+    let sorted = records.concat();
+    buffer.copy_from_slice(&sorted);
+    length
 }
 
 pub unsafe fn close_dir(dir: *mut DIR) -> c_int {

@@ -83,6 +83,7 @@ interpose! {
             libc::SYS_futex => libc_result(threads::futex(a as _, b as _, c as _, d as _)),
             libc::SYS_getrandom => fill_randomly(a as _, b as _) as c_long,
             libc::SYS_write => descriptors::write(a as _, b as _, c as _) as c_long,
+            libc::SYS_getdents64 => files::sort_records(b as _, real::syscall(number, a, b, c, d, e, f)),
             _ => real::syscall(number, a, b, c, d, e, f),
         }
     }
