@@ -25,7 +25,7 @@ const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Expor
 const TROUBLED_WORKERS: [&[u8]; 6] =
     [&WORKERS, &STREAMING_NODES, &STREAMING_NODES, &QUERY_NODES, &DATA_NODES, &PROXIES];
 
-/// Most work goes on under these. Each may last for most of the run, so that all actions and other troubles meet it.
+/// Most work goes on under these. Each may last for most of a short run, so that actions and troubles meet it.
 const BACKGROUNDS: [(Kind, &[u8]); 6] = [
     (Kind::TimeOutProposals, &[]),
     (Kind::KeepChannels, &STREAMING_NODES),
@@ -35,6 +35,8 @@ const BACKGROUNDS: [(Kind, &[u8]); 6] = [
     (Kind::ClosedPort, &PROXIES),
 ];
 const BACKGROUND_CHANCE: f64 = 0.17;
+/// Little progress is expected under them, so they leave the rest of a long run to its checks.
+const BACKGROUND_MAX_S: f64 = 120.0;
 
 /// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
 const TUNINGS: [&[(&str, &str)]; 8] = [
@@ -195,7 +197,7 @@ impl Draw<'_> {
             if self.allows(kind, cluster) && self.chance(BACKGROUND_CHANCE) {
                 self.workers = workers;
                 let at = self.rng.random_range(0.0..self.seconds / 3.0).round();
-                troubles.push(Trouble { lasts: self.seconds, ..self.trouble(kind, at, cluster.nodes, victim) });
+                troubles.push(Trouble { lasts: BACKGROUND_MAX_S, ..self.trouble(kind, at, cluster.nodes, victim) });
             }
         }
         troubles
