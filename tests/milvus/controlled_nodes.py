@@ -8,6 +8,7 @@ import argparse
 import json
 import logging
 import os
+import re
 import signal
 import time
 from collections.abc import Callable
@@ -31,6 +32,9 @@ MILVUS_PASSWORD = "the-password-of-milvus"
 STOP_SECONDS = 6
 # The caller waits 10 s for the list of nodes, which may take two calls to each of Roost's nodes.
 ETCD_SECONDS = 1
+PANIC = re.compile(r"^(panic: |fatal error: |SIG[A-Z]+: ).*", re.MULTILINE)
+# A starting node panics if etcd or its coordinator does not answer.
+OUTAGE = re.compile("code = Unavailable|deadline exceeded")
 Fields = dict[str, Any]
 
 
@@ -41,11 +45,13 @@ class Refusal(Exception):
 class PoweredNode(Node):
     power = RUNNING
     _kill_at = inf
+    _log_offset = 0
 
     def start(self) -> None:
         if self._command[0] != "setpriv":
             self._command = ["setpriv", "--pdeathsig", "KILL", "--", *self._command]
         self._kill_at = inf
+        self._log_offset = self.log.stat().st_size if self.log.exists() else 0
         super().start()
 
     def switch(self, power: int) -> None:
@@ -58,12 +64,16 @@ class PoweredNode(Node):
             self._kill_at = time.monotonic() + STOP_SECONDS
             self._child.terminate()
 
-    def supervise(self) -> None:
+    def supervise(self) -> str | None:
+        """Starts a node again that has ended by itself. Returns its panic, unless an outage has caused that."""
         if time.monotonic() > self._kill_at:
             self.kill()
-        if self.power == RUNNING and not self.running:
-            logging.warning("%s has ended with %s, and starts again", self.home.name, self._child.returncode)
-            self.start()
+        if self.power != RUNNING or self.running:
+            return None
+        panic = PANIC.search(self.log.read_bytes()[self._log_offset :].decode(errors="replace"))
+        logging.warning("%s has ended with %s, and starts again", self.home.name, self._child.returncode)
+        self.start()
+        return f"{self.home.name}: {panic[0]}" if panic and not OUTAGE.search(panic[0]) else None
 
 
 def client_port(number: int) -> int:
@@ -110,13 +120,15 @@ class Cluster:
     def __init__(self, store: Path, etcd: list[str], version: str) -> None:
         self._etcd = etcd
         self._version = version
+        self._panics: list[str] = []
         # A child is killed when its parent thread exits, so one long-lived thread starts and switches all nodes.
         self._parent = ThreadPoolExecutor(1)
         self._nodes = list(self._parent.map(lambda numbered: start_node(store, etcd, *numbered), enumerate(WORKERS, 1)))
 
     def supervise(self) -> None:
         for node in self._nodes:
-            self._parent.submit(node.supervise).result()
+            if panic := self._parent.submit(node.supervise).result():
+                self._panics.append(panic)
 
     def nodes(self, _: Any) -> Fields:
         sessions = sorted(self._sessions(), key=lambda session: session["ServerID"])
@@ -130,7 +142,7 @@ class Cluster:
             server_id = newest_ids.get(registered, 0) if node.running else 0
             described = dict(number=number, server_id=server_id, address=address, power=node.power, role=node.role)
             nodes.append(described | {"milvus_version": self._version})
-        return {"nodes": nodes}
+        return {"nodes": nodes, "violations": self._panics}
 
     def _sessions(self) -> list[Fields]:
         """Returns none while Roost does not answer."""
