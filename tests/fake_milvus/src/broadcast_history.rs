@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use parking_lot::Mutex;
 use roost_state_machine::pb::sim::BroadcastPart;
+use roost_state_machine::state::streaming::broadcast::message::is_control_channel;
 
 use super::message;
 use super::wal::WalRecord;
@@ -82,6 +83,10 @@ impl BroadcastHistory {
 
     fn check_order(&mut self, part: &BroadcastPart) -> Option<String> {
         let BroadcastPart { broadcast_id: id, vchannel, .. } = part;
+        // Nodes ignore this copy. An export adds it to a pending broadcast, so it may follow later notices.
+        if is_control_channel(vchannel) && part.vchannels.len() > 1 {
+            return None;
+        }
         let mut violation = None;
         for key in &part.keys {
             let (any, exclusive) = self.latest.entry((vchannel.clone(), key.domain, key.key.clone())).or_default();
