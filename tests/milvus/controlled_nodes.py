@@ -65,15 +65,16 @@ class PoweredNode(Node):
             self._child.terminate()
 
     def supervise(self) -> str | None:
-        """Starts a node again that has ended by itself. Returns its panic, unless an outage has caused that."""
+        """Starts a node again that has ended by itself. Returns its panic, unless a trouble has caused that."""
         if time.monotonic() > self._kill_at:
             self.kill()
         if self.power != RUNNING or self.running:
             return None
+        was_stopped = self._kill_at != inf
         panic = PANIC.search(self.log.read_bytes()[self._log_offset :].decode(errors="replace"))
         logging.warning("%s has ended with %s, and starts again", self.home.name, self._child.returncode)
         self.start()
-        return f"{self.home.name}: {panic[0]}" if panic and not OUTAGE.search(panic[0]) else None
+        return f"{self.home.name}: {panic[0]}" if panic and not (was_stopped or OUTAGE.search(panic[0])) else None
 
 
 def client_port(number: int) -> int:

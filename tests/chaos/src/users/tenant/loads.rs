@@ -8,7 +8,7 @@ use roost_state_machine::pb::milvus::*;
 
 use super::{Collection, Tenant, any_present, count_present};
 use crate::history::{Answer, Change, Id, Object, Request, Work};
-use crate::plan::logarithmic;
+use crate::plan::{Action, logarithmic};
 use crate::support::client::new_index;
 use crate::users::session::{Outcome, call, unless, until};
 use crate::users::{read, write};
@@ -96,7 +96,11 @@ impl Tenant {
             let request =
                 DescribeIndexRequest { db_name: self.db(), collection_name: collection.name(), ..Default::default() };
             let indexes = call!(self.catalog, Milvus::describe_index, request)?.index_descriptions;
-            until(indexes.iter().all(|index| index.state() == IndexState::Finished), indexes)
+            let are_built = indexes.iter().all(|index| index.state() == IndexState::Finished);
+            if !are_built && self.user.plan.does.contains(&Action::TwoPhaseImport) {
+                self.abort_undecided_imports(collection).await?;
+            }
+            until(are_built, indexes)
         };
         self.change(collection.goal("its indexes are built", Work::Task), &[], attempt).await;
     }

@@ -16,7 +16,7 @@ use super::loads::partition_name;
 use super::{Collection, Tenant, any_present};
 use crate::history::{Answer, Change, Fact, Goal, Id, Keys, Object, Request, Work};
 use crate::plan::{Action, logarithmic};
-use crate::site::ctl::COMMAND_TIMEOUT;
+use crate::site::ctl::{COMMAND_TIMEOUT, items};
 use crate::users::session::{Outcome, call, until};
 
 const DIMENSIONS: usize = 8;
@@ -323,6 +323,16 @@ impl Tenant {
         let goal = Goal { timeout: COMMAND_TIMEOUT, ..collection.goal("an import is decided", Work::Task) };
         self.user.history.insist(goal, attempt).await;
         verb
+    }
+
+    /// It has forgotten those that it began in an earlier cluster, and a backfill waits for them.
+    pub(super) async fn abort_undecided_imports(&self, collection: &Collection) -> Outcome<()> {
+        let roostctl = self.user.site.roostctl();
+        let line = format!("import-job list --state uncommitted --db {} --collection {}", self.db(), collection.name());
+        for job in items(&roostctl.run(&line).await?["jobs"]) {
+            roostctl.run(&format!("import-job abort {}", job["id"])).await?;
+        }
+        Ok(())
     }
 
     /// Simulated nodes take the keys from the file's name, and give old timestamps to those below `backup`.
