@@ -23,13 +23,16 @@ use tokio::sync::{Notify, Semaphore};
 use super::metrics::BroadcastMetrics;
 use super::producer_pool::ProducerPool;
 use super::progress::BroadcastProgress;
-use super::{producer, time_tick};
+use super::{new_partition, producer, time_tick};
 use crate::limits;
 
 /// Maximum number of acks per Raft entry. Each is up to 5 KiB.
 const ACK_BATCH_SIZE: usize = 256;
 /// How often an in-flight append checks whether the node has already acknowledged its message.
 const ACK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delegators usually take a new partition within milliseconds.
+const DELEGATOR_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200)).with_growth(20);
 
 /// An attempt releases its concurrency permit after this time, so that an unresponsive WAL cannot block all broadcasts.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
@@ -63,6 +66,7 @@ pub(super) enum AttemptError {
 /// Returns when the broadcast is finished or abandoned. `wake` signals a change that may allow progress.
 pub(super) async fn drive(ctx: Arc<BroadcastContext>, id: i64, wake: Arc<Notify>) {
     let mut backoff = Backoff::new(limits::BROADCAST_RETRY_MIN, limits::BROADCAST_RETRY_MAX);
+    let mut delegator_backoff = DELEGATOR_BACKOFF;
     let mut started = Instant::now();
     loop {
         let error = match ctx.get_pending(id) {
@@ -75,6 +79,11 @@ pub(super) async fn drive(ctx: Arc<BroadcastContext>, id: i64, wake: Arc<Notify>
             }
             Ok(Some((task, _))) if task.awaits_flush => {
                 wake.notified().await;
+                started = Instant::now();
+                continue;
+            }
+            Ok(Some((task, _))) if ctx.awaits_delegators(&task) => {
+                tokio::time::sleep(delegator_backoff.next_delay()).await;
                 started = Instant::now();
                 continue;
             }
@@ -120,6 +129,11 @@ impl BroadcastContext {
         let broadcasts = view.broadcasts();
         let Some(task) = broadcasts.task(id)?.filter(store::BroadcastTask::is_pending) else { return Ok(None) };
         Ok(broadcasts.message(id)?.map(|payload| (task, payload)))
+    }
+
+    /// A failed read stops the node.
+    fn awaits_delegators(&self, task: &store::BroadcastTask) -> bool {
+        self.leader.view().and_then(|view| new_partition::awaits_delegators(&view, task)).unwrap_or(true)
     }
 
     /// Waits until the nodes have acknowledged the broadcast. If it was sent only once, no append response is needed.
