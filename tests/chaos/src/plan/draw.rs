@@ -13,6 +13,7 @@ use super::*;
 
 const SHORTEST_RUN_S: f64 = 40.0;
 const TROUBLES_MAX: f64 = 32.0;
+const WEIGHT_MAX: f64 = 6.0;
 
 const TENANT_ACTIONS: [Action; 7] = [Delete, Flush, Create, Reload, Reindex, Compact, AddField];
 /// These have known faults at the last release's apply version.
@@ -34,7 +35,7 @@ const BACKGROUNDS: [(Kind, &[u8]); 6] = [
     (Kind::FillWorkerDisk, &DATA_NODES),
     (Kind::ClosedPort, &PROXIES),
 ];
-const BACKGROUND_CHANCE: f64 = 0.17;
+const BACKGROUND_CHANCE: f64 = 0.2;
 /// Little progress is expected under them, so they leave the rest of a long run to its checks.
 const BACKGROUND_MAX_S: f64 = 120.0;
 
@@ -139,13 +140,16 @@ impl Draw<'_> {
         let mut actions = TENANT_ACTIONS.to_vec();
         actions.extend(NEWER_TENANT_ACTIONS.iter().filter(|_| !cluster.is_older));
         actions.extend(MILVUS_3_ACTIONS.iter().filter(|_| cluster.milvus == MILVUS_3));
-        let share = self.number(0.2, 1.0);
+        let share = self.number(0.1, 1.0);
         actions.retain(|_| self.rng.random_bool(share));
-        actions.extend([Delete, Flush]);
         for (second, first) in [(Undrop, Drop), (DropPartition, AddPartition), (DropField, AddField)] {
             actions.extend(actions.contains(&second).then_some(first));
         }
-        UserPlan { does: actions, ..self.user(Role::Tenant, 3.0, 20.0) }
+        // With equal weights, each state that takes a few actions to build would soon be released or dropped.
+        let weigh = |action| std::iter::repeat_n(action, self.number(1.0, WEIGHT_MAX) as usize);
+        let mut does = Vec::from_iter(actions.into_iter().flat_map(weigh));
+        does.extend(std::iter::repeat_n([Delete, Flush], does.len() / 8 + 1).flatten());
+        UserPlan { does, ..self.user(Role::Tenant, 3.0, 20.0) }
     }
 
     fn operator(&mut self, cluster: &Setup) -> UserPlan {

@@ -57,6 +57,10 @@ impl Tenant {
     pub(super) async fn keep_writing(self: &Rc<Self>, collection: &Rc<Collection>) {
         let does = if self.user.plan.in_order { &[] } else { self.user.plan.does.as_slice() };
         while self.user.pause().await {
+            // It uses a partition as soon as it finds it, like a client beside the one that creates it.
+            if !collection.partitions.borrow().is_empty() && rand::random_bool(0.3) {
+                let _ = self.look_at_partitions(collection).await;
+            }
             self.insert(collection).await;
             if let Some(action) = does.choose(&mut rand::rng()) {
                 self.write(collection, *action).await;
