@@ -1,6 +1,7 @@
 //! QueryCoord decides which collections are loaded, and makes query nodes serve them.
 //!
 //! - `load`, `release`, `partition`: validate and commit load requests; `fields`, `capacity`: their validation;
+//! - `new_partition`: tells when a new partition may take rows;
 //! - `cluster_replicas`: applies the cluster-level replica settings to loaded collections;
 //! - `progress`, `show`, `replicas`, `leaders`: read requests about loaded collections;
 //! - `refresh`, `release_wait`: wait for query nodes; `transit`: nodes still serving a replica of another group;
@@ -25,6 +26,7 @@ mod groups;
 mod leaders;
 mod limits;
 mod load;
+mod new_partition;
 mod nodes;
 mod operator;
 mod partition;

@@ -21,7 +21,7 @@ use crate::Extensions;
 use crate::balancer::{Balancer, BalancerDeps, channel_series};
 use crate::broadcast::{
     BroadcastMetrics, BroadcastProgress, BroadcastService, BroadcastSweeper, Broadcaster, CatalogBarrier,
-    CollectionAnnouncer, OrphanVChannelGc, ReplicationApi, WalWriter,
+    CollectionAnnouncer, OrphanVChannelGc, PartitionGate, ReplicationApi, WalWriter,
 };
 use crate::discovery::{AssignmentPublisher, DiscoveryService, ErrorReportQueue, listener_series};
 use crate::service::{BalancePolicyApi, StreamingService};
@@ -35,7 +35,7 @@ pub struct StreamingCoord {
 
 impl StreamingCoord {
     /// Also installs the barrier that makes replies to catalog changes wait for their broadcasts.
-    pub fn new(services: &NodeServices, config: &Config, extensions: &Extensions) -> Self {
+    pub fn new(services: &NodeServices, config: &Config, extensions: &Extensions, gate: Arc<PartitionGate>) -> Self {
         let NodeServices { raft, metastore, .. } = services;
         let cluster = config.names().cluster;
         let nodes = Arc::new(StreamingNodeClients::new(services.milvus.clone()));
@@ -43,7 +43,7 @@ impl StreamingCoord {
         metastore.set_barrier(CatalogBarrier::new(raft.clone(), progress.clone(), services.proxies.clone()));
         let assignments = AssignmentPublisher::new(raft.clone());
         let balancer = build_balancer(services, config, extensions, nodes.clone(), assignments.clone());
-        let mut tasks = broadcast_tasks(services, nodes.clone(), progress.clone());
+        let mut tasks = broadcast_tasks(services, nodes.clone(), progress.clone(), gate);
         tasks.push(balancer.clone());
         let discovery = DiscoveryService {
             raft: raft.clone(),
@@ -96,11 +96,12 @@ fn broadcast_tasks(
     services: &NodeServices,
     nodes: Arc<StreamingNodeClients>,
     progress: Arc<BroadcastProgress>,
+    gate: Arc<PartitionGate>,
 ) -> Vec<Arc<dyn LeaderTask>> {
     let config = services.config.clone();
     let metrics = BroadcastMetrics::new(&services.metrics, services.raft.clone());
     let orphans = OrphanVChannelGc { nodes: nodes.clone() };
-    let broadcaster = Broadcaster { progress, metrics, config: config.clone(), nodes };
+    let broadcaster = Broadcaster { progress, metrics, config: config.clone(), nodes, partition_gate: Some(gate) };
     vec![Arc::new(broadcaster), Arc::new(BroadcastSweeper { config }), Arc::new(CollectionAnnouncer), Arc::new(orphans)]
 }
 

@@ -74,17 +74,28 @@ impl ProxyRegistry {
         let collection = collection_name;
         let partition = partition_name;
         let item = Invalidation::Meta(StaleMeta { msg_type, database, collection, collection_id, partition });
-        for conn in self.connections.lock().iter() {
-            conn.invalidate(std::slice::from_ref(&item), Urgency::Routine);
-        }
+        self.queue(item, Urgency::Routine);
         Ok(())
     }
 
     /// Makes every proxy call GetShardLeaders before its next search of the collection. Does not wait.
     pub fn invalidate_shard_leaders(&self, collection_id: i64) {
-        let items = [Invalidation::ShardLeaders(collection_id)];
+        self.queue(Invalidation::ShardLeaders(collection_id), Urgency::Routine);
+    }
+
+    /// Like `invalidate_shard_leaders`, but a proxy that cannot confirm it is evicted.
+    pub fn withdraw_shard_leaders(&self, collection_id: i64) {
+        self.queue(Invalidation::ShardLeaders(collection_id), Urgency::Removal);
+    }
+
+    /// Whether any proxy has yet to confirm a removal, or to be evicted for it.
+    pub fn owe_removal(&self) -> bool {
+        self.connections.lock().iter().any(|conn| conn.owes_removal())
+    }
+
+    fn queue(&self, item: Invalidation, urgency: Urgency) {
         for conn in self.connections.lock().iter() {
-            conn.invalidate(&items, Urgency::Routine);
+            conn.invalidate(std::slice::from_ref(&item), urgency);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use roost_admin::{AdminNode, AdminService, invariant_series};
 use roost_cluster::leader::clock::SystemClock;
 use roost_cluster::method_table::{ApiKind, MethodTable};
@@ -145,9 +146,14 @@ fn build_coordinators(
     settings: &Arc<SettingsUpdater>,
     proxies: &MilvusProxies,
 ) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodTableError> {
-    let streamingcoord = StreamingCoord::new(services, config, extensions);
-    let datacoord = DataCoord::new(services, config, streamingcoord.writer());
     let querycoord = QueryCoord::new(services, config);
+    let gatekeeper = querycoord.clone();
+    let partition_gate = Arc::new(move |collection, partition| {
+        let querycoord = gatekeeper.clone();
+        async move { querycoord.wait_until_writable(collection, partition).await }.boxed()
+    });
+    let streamingcoord = StreamingCoord::new(services, config, extensions, partition_gate);
+    let datacoord = DataCoord::new(services, config, streamingcoord.writer());
     datacoord.set_analyzer_check(Arc::new(querycoord.clone()));
     let rootcoord = RootCoordService::new(services, config, datacoord.clone(), querycoord.clone());
     let backups = BackupService::new(services, config);

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::drive::{BroadcastContext, drive};
+use super::drive::{BroadcastContext, PartitionGate, drive};
 use super::metrics::BroadcastMetrics;
 use super::notice_limiter::NoticeLimiter;
 use super::notices::{self, NoticeBatchResult};
@@ -37,6 +37,7 @@ pub struct Broadcaster {
     pub metrics: Arc<BroadcastMetrics>,
     pub config: LiveConfig,
     pub nodes: Arc<StreamingNodeClients>,
+    pub partition_gate: Option<Arc<PartitionGate>>,
 }
 
 #[tonic::async_trait]
@@ -115,6 +116,7 @@ impl<'t> LeaderState<'t> {
             progress: broadcaster.progress.clone(),
             metrics: broadcaster.metrics.clone(),
             config: broadcaster.config.clone(),
+            partition_gate: broadcaster.partition_gate.clone(),
             attempt_permits: Semaphore::new(BROADCAST_CONCURRENCY),
             byte_permits: Semaphore::new(limits::IN_FLIGHT_BYTES_MAX),
         });

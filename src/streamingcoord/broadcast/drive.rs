@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryFutureExt, stream};
 use prost::Message as _;
 use roost_cluster::call_error::CallError;
@@ -23,7 +24,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::metrics::BroadcastMetrics;
 use super::producer_pool::ProducerPool;
 use super::progress::BroadcastProgress;
-use super::{new_partition, producer, time_tick};
+use super::{producer, time_tick};
 use crate::limits;
 
 /// Maximum number of acks per Raft entry. Each is up to 5 KiB.
@@ -31,11 +32,11 @@ const ACK_BATCH_SIZE: usize = 256;
 /// How often an in-flight append checks whether the node has already acknowledged its message.
 const ACK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Delegators usually take a new partition within milliseconds.
-const DELEGATOR_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200)).with_growth(20);
-
 /// An attempt releases its concurrency permit after this time, so that an unresponsive WAL cannot block all broadcasts.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
+
+/// Takes the ids of a collection and its new partition, and completes when that may take rows.
+pub type PartitionGate = dyn Fn(i64, i64) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Resources that all broadcasts of one leader term share.
 pub(super) struct BroadcastContext {
@@ -44,6 +45,7 @@ pub(super) struct BroadcastContext {
     pub(super) progress: Arc<BroadcastProgress>,
     pub(super) metrics: Arc<BroadcastMetrics>,
     pub(super) config: LiveConfig,
+    pub(super) partition_gate: Option<Arc<PartitionGate>>,
     /// Limits the broadcasts that append at the same time.
     pub(super) attempt_permits: Semaphore,
     /// Limits the total size of the message copies in flight.
@@ -66,7 +68,6 @@ pub(super) enum AttemptError {
 /// Returns when the broadcast is finished or abandoned. `wake` signals a change that may allow progress.
 pub(super) async fn drive(ctx: Arc<BroadcastContext>, id: i64, wake: Arc<Notify>) {
     let mut backoff = Backoff::new(limits::BROADCAST_RETRY_MIN, limits::BROADCAST_RETRY_MAX);
-    let mut delegator_backoff = DELEGATOR_BACKOFF;
     let mut started = Instant::now();
     loop {
         let error = match ctx.get_pending(id) {
@@ -82,12 +83,8 @@ pub(super) async fn drive(ctx: Arc<BroadcastContext>, id: i64, wake: Arc<Notify>
                 started = Instant::now();
                 continue;
             }
-            Ok(Some((task, _))) if ctx.awaits_delegators(&task) => {
-                tokio::time::sleep(delegator_backoff.next_delay()).await;
-                started = Instant::now();
-                continue;
-            }
             Ok(Some((task, payload))) => {
+                ctx.pass_partition_gate(&task).await;
                 match ctx.with_permit(ctx.attempt(&task, &payload)).await {
                     Ok(()) => {
                         ctx.metrics.record_finished(started.elapsed());
@@ -131,9 +128,17 @@ impl BroadcastContext {
         Ok(broadcasts.message(id)?.map(|payload| (task, payload)))
     }
 
-    /// A failed read stops the node.
-    fn awaits_delegators(&self, task: &store::BroadcastTask) -> bool {
-        self.leader.view().and_then(|view| new_partition::awaits_delegators(&view, task)).unwrap_or(true)
+    /// Proxies see a new partition when the WALs have it. Until then it takes no rows that searches could skip.
+    async fn pass_partition_gate(&self, task: &store::BroadcastTask) {
+        let Some(gate) = &self.partition_gate else { return };
+        if task.begun || task.kind() != MessageType::CreatePartition {
+            return;
+        }
+        // A failed read stops the node.
+        let partition = self.leader.view().and_then(|view| view.broadcasts().partition_id(task));
+        if let Ok(Some(partition)) = partition {
+            gate(task.subject_id, partition).await;
+        }
     }
 
     /// Waits until the nodes have acknowledged the broadcast. If it was sent only once, no append response is needed.

@@ -2,7 +2,6 @@
 //!
 //! - `service`: StreamingCoordBroadcastService; `request`: converts its requests to commands;
 //! - `broadcaster`: the leader task; `resource_locks`: orders conflicting broadcasts; `drive`: executes one broadcast;
-//! - `new_partition`: keeps a partition from the WALs while searches would skip it;
 //! - `notices`: sends the messages that go only to the control channel; `notice_limiter`: limits how often;
 //! - `sweep`: deletes old broadcasts; `announcer`: backfills CreateCollection messages for old collections;
 //! - `producer`: an append stream to one node; `producer_pool`: the streams of all pchannels;
@@ -20,7 +19,6 @@ mod broadcaster;
 mod change_barrier;
 mod drive;
 mod metrics;
-mod new_partition;
 mod notice_limiter;
 mod notices;
 pub mod operator;
@@ -41,6 +39,7 @@ mod writer;
 pub use announcer::CollectionAnnouncer;
 pub use broadcaster::Broadcaster;
 pub use change_barrier::CatalogBarrier;
+pub use drive::PartitionGate;
 pub use metrics::BroadcastMetrics;
 pub use orphans::OrphanVChannelGc;
 pub use progress::BroadcastProgress;

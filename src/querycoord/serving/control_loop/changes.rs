@@ -165,10 +165,21 @@ impl ControlLoop<'_> {
 
     /// Whether it is committed that proxies get no delegator with a target from before `await_backfill`.
     pub fn serves_backfill(&self, id: i64) -> io::Result<bool> {
-        let Some(state) = self.state.get(&id) else { return Ok(true) };
-        let recorded = self.leader.view()?.serving(id)?;
-        Ok(!state.changes.pending.contains_key(&Change::Backfill)
-            && state.changes.required <= recorded.min_version.max(recorded.target_version))
+        self.state.get(&id).map_or(Ok(true), |state| self.is_confirmed(id, &state.changes, Change::Backfill))
+    }
+
+    /// Whether proxies get only delegators that have this new partition.
+    pub fn requires_partition(&self, id: i64, partition: i64) -> io::Result<bool> {
+        let Some(state) = self.state.get(&id) else { return Ok(false) };
+        let is_in_target = state.target.as_ref().is_some_and(|target| target.has_partition(partition));
+        Ok(is_in_target && self.is_confirmed(id, &state.changes, Change::Creation(partition))?)
+    }
+
+    fn is_confirmed(&self, id: i64, changes: &UnservedChanges, change: Change) -> io::Result<bool> {
+        let view = self.leader.view()?;
+        let recorded = view.serving(id)?;
+        let is_committed = changes.required <= recorded.min_version.max(recorded.target_version);
+        Ok(!changes.pending.contains_key(&change) && (is_committed || !view.rules()?.records_unserved_changes()))
     }
 
     /// Confirms the changes that all published delegators have. The plan's delegators must be the committed ones.

@@ -105,7 +105,10 @@ pub(super) fn late_broadcast(oldest: &BroadcastTask, pending: u64) -> ProblemDra
     degraded(BROADCAST_LATE, "broadcasts")
         .title("Catalog changes are slow to reach Milvus' WALs, so their callers wait")
         .cause(format!("{} Pending broadcasts: {pending}.", sentence(&oldest.timeout_reason())))
-        .remedy("Read the log of the channel's streaming node: usually it cannot write to its WAL in time.")
+        .remedy(
+            "Read the log of the channel's streaming node: usually it cannot write to its WAL in time. \
+             A new partition of a loaded collection first waits for its query nodes.",
+        )
         .since(Some(oldest.created_ms))
         .command_with("broadcast show", &[&oldest.id.to_string()])
         .command("broadcast list")

@@ -86,6 +86,7 @@ impl Fixture {
         self.raft.lead(term);
         let metrics = BroadcastMetrics::new(&Metrics::new(), self.raft.clone());
         let broadcaster = Arc::new(Broadcaster {
+            partition_gate: None,
             progress: self.service.progress.clone(),
             metrics,
             config: config::LiveConfig::new(config::Config { broadcast: self.settings, ..Default::default() }),
