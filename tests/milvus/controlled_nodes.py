@@ -34,7 +34,7 @@ STOP_SECONDS = 6
 ETCD_SECONDS = 1
 PANIC = re.compile(r"^(panic: |fatal error: |SIG[A-Z]+: ).*", re.MULTILINE)
 # A starting node panics if etcd or its coordinator does not answer.
-OUTAGE = re.compile("code = Unavailable|deadline exceeded")
+OUTAGE = re.compile("code = Unavailable|deadline exceeded|etcdserver: (request timed out|no leader|leader changed)")
 Fields = dict[str, Any]
 
 
