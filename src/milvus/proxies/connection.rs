@@ -253,7 +253,7 @@ impl ProxyConnection {
             }
         }
         let ProxySession { id, address, .. } = &self.session;
-        tracing::warn!(proxy = id, address, %error, "ending the session of a proxy that may answer from an outdated cache");
+        tracing::warn!(proxy = id, address, %error, "ending the session of a proxy that may have an outdated cache");
         let evicted = eviction::evict(leader, &self.session).await;
         self.state.lock().is_evicting = false;
         evicted.inspect_err(|error| tracing::warn!(proxy = id, %error, "cannot end a proxy's session")).is_ok()
