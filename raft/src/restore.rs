@@ -30,6 +30,9 @@ use crate::types::{CommittedLeaderId, LogId, Member, NodeId, StoredMembership};
 /// How far log indexes skip ahead: more than any cluster writes between its last backup and its loss.
 const INDEX_MARGIN: u64 = 1_000_000_000;
 
+/// All that a restored state depends on, besides the snapshot and the members.
+pub type Amendment = Vec<u8>;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoredCluster {
     pub cluster_id: ClusterId,
@@ -46,19 +49,18 @@ pub fn restore(
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
 ) -> io::Result<RestoredCluster> {
-    restore_amended(file, data_dir, (node_id, members), &[], rewrite)
+    restore_amended(file, data_dir, (node_id, members), unamended(rewrite))
 }
 
-/// Like [`restore`], for a `rewrite` that depends on `amendment`. Nodes with different amendments get different states,
-/// so they get different cluster ids too.
+/// Like [`restore`], for a `rewrite` whose result may differ between nodes. It returns that difference, and nodes with
+/// different amendments get different cluster ids.
 pub fn restore_amended(
     file: &Path,
     data_dir: &Path,
     (node_id, members): (NodeId, &BTreeMap<NodeId, Member>),
-    amendment: &[u8],
-    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
+    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<Amendment>,
 ) -> io::Result<RestoredCluster> {
-    create_data_dir(file, data_dir, (node_id, members), amendment, rewrite, |old| reuses_most_addresses(old, members))
+    create_data_dir(file, data_dir, (node_id, members), rewrite, |old| reuses_most_addresses(old, members))
 }
 
 /// Like [`restore`], but for state recovered from a surviving node. The new cluster always supersedes the old one.
@@ -69,7 +71,11 @@ pub fn restore_survivor(
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
 ) -> io::Result<RestoredCluster> {
-    create_data_dir(file, data_dir, (node_id, members), &[], rewrite, |_| true)
+    create_data_dir(file, data_dir, (node_id, members), unamended(rewrite), |_| true)
+}
+
+fn unamended(rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>) -> impl Fn(&mut Txn<'_>) -> io::Result<Amendment> {
+    move |txn| rewrite(txn).map(|()| Amendment::new())
 }
 
 /// Whether `members` reuse a majority of the old voters' addresses. If not, the restore may be a trial on a spare
@@ -83,8 +89,7 @@ fn create_data_dir(
     file: &Path,
     data_dir: &Path,
     (node_id, members): (NodeId, &BTreeMap<NodeId, Member>),
-    amendment: &[u8],
-    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
+    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<Amendment>,
     supersedes: impl Fn(&SnapshotHeader) -> bool,
 ) -> io::Result<RestoredCluster> {
     if !members.contains_key(&node_id) {
@@ -102,9 +107,9 @@ fn create_data_dir(
     io::copy(&mut snapshot::open_content(file)?, &mut File::create_new(&copy)?)?;
     let staged = snapshot::stage(SnapshotData::File(SnapshotFile { path: copy, ..verified }), &snapshots)?;
     snapshot::install(&engine, &staged)?;
-    let cluster_id = new_cluster_id(&staged, members, amendment);
     let parent = staged.header.cluster_id.filter(|_| supersedes(&staged.header));
-    let index = init_cluster(&engine, parent, members, rewrite)?;
+    let (index, amendment) = init_cluster(&engine, parent, members, rewrite)?;
+    let cluster_id = new_cluster_id(&staged, members, &amendment);
     let mut marker = DiskMarker::open(&engine, node_id).map_err(io::Error::other)?;
     marker.join(&engine, cluster_id).map_err(io::Error::other)?;
     engine.sync()?;
@@ -128,13 +133,13 @@ fn new_cluster_id(file: &SnapshotFile, members: &BTreeMap<NodeId, Member>, amend
     ClusterId(u128::from_be_bytes(id))
 }
 
-/// Places the state at the beginning of a new cluster's log.
+/// Places the state at the beginning of a new cluster's log, and returns that index.
 fn init_cluster(
     engine: &dyn Engine,
     parent: Option<ClusterId>,
     members: &BTreeMap<NodeId, Member>,
-    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
-) -> io::Result<u64> {
+    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<Amendment>,
+) -> io::Result<(u64, Amendment)> {
     let mut position = AppliedPosition::read(engine)?;
     let last = position.applied.map_or(0, |id| id.index());
     // The first entry of every cluster has term 0. The new disks have no vote, so the first election is in term 1. An
@@ -148,7 +153,7 @@ fn init_cluster(
     system::delete_nodes(&mut txn)?;
     let mut batch = Batch::default();
     lineage::inherit(&mut txn, parent, &mut batch)?;
-    rewrite(&mut txn)?;
+    let amendment = rewrite(&mut txn)?;
     for (space, key, value) in txn.into_rows().into_ops() {
         if let Some(old) = engine.get(space, &key)? {
             position.hash.remove(space, &key, &old);
@@ -161,7 +166,7 @@ fn init_cluster(
     position.put(&mut batch)?;
     mark_purged(&mut batch, log_id)?;
     engine.write(batch)?;
-    Ok(log_id.index())
+    Ok((log_id.index(), amendment))
 }
 
 /// Returns whether a running node has this data directory open.

@@ -58,10 +58,15 @@ pub fn restore(options: &RestoreOptions) -> io::Result<RestoredCluster> {
 pub fn restore_without(options: &RestoreOptions, removals: &[AccessRemoval]) -> io::Result<RestoredCluster> {
     let RestoreOptions { file, data_dir, node_id, members } = options;
     let removals: &[AccessRemoval] = if injected_bug::is_active("restore-revives-rights") { &[] } else { removals };
-    let amendment: Vec<u8> = removals.iter().flat_map(prost::Message::encode_length_delimited_to_vec).collect();
-    roost_raft::restore::restore_amended(file, data_dir, (*node_id, members), &amendment, |txn| {
+    roost_raft::restore::restore_amended(file, data_dir, (*node_id, members), |txn| {
+        let mut amendment: Vec<u8> = removals.iter().flat_map(prost::Message::encode_length_delimited_to_vec).collect();
+        // Release 0.5.0 begins no quarantine then, so a node that it has restored has another state.
+        if quarantine::precedes_first_channel(txn)? {
+            amendment.extend(b"quarantine");
+        }
         backup::removals::replay(txn, removals)?;
-        rewrite_state(txn)
+        rewrite_state(txn)?;
+        Ok(amendment)
     })
 }
 

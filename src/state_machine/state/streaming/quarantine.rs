@@ -56,15 +56,18 @@ fn has_catalog_of_milvus(read: &dyn Read) -> io::Result<bool> {
     keyspace::has_prefix(read, format!("{root}{CATALOG_INFIX}").as_bytes())
 }
 
-/// Whether streaming nodes may have used the cluster. The first of them may have come only after the backup.
-fn may_have_streamed(read: &dyn Read) -> io::Result<bool> {
-    let expects_nodes = Rules::stored_in(read)?.quarantines_early_backups() && !has_catalog_of_milvus(read)?;
-    Ok(expects_nodes || !pchannel::all(read)?.is_empty() || has_wals(read)?)
+fn has_streamed(read: &dyn Read) -> io::Result<bool> {
+    Ok(!pchannel::all(read)?.is_empty() || has_wals(read)?)
+}
+
+/// Whether the first streaming node may have come only after this state was backed up.
+pub fn precedes_first_channel(read: &dyn Read) -> io::Result<bool> {
+    Ok(!has_streamed(read)? && !has_catalog_of_milvus(read)?)
 }
 
 /// Begins the quarantine if streaming nodes may have used the cluster. Their sessions must still exist.
 pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
-    if !may_have_streamed(txn)? {
+    if !has_streamed(txn)? && !precedes_first_channel(txn)? {
         return Ok(());
     }
     // A node's keep-alives fail for one TTL, and it then queries its lease for another TTL before it exits.

@@ -249,7 +249,5 @@ rules! {
         binlog_imports_have_tokens,
         /// A restored cluster's first entry skips to revisions that follow from its time.
         revisions_skip_time_since_backup,
-        /// A restore begins a quarantine also if the backup is older than the first pchannel.
-        quarantines_early_backups,
     }
 }

@@ -14,7 +14,7 @@ use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
 use roost_state_machine::pb::sim::Power;
 use serde_json::Value;
 
-use super::session::{Outcome, call, until};
+use super::session::{Outcome, call};
 use super::{LONG_TIMEOUT, User, goal};
 use crate::history::{Answer, Id, Request, Work};
 use crate::plan::{Action, Kind, MILVUS_3, STREAMING_NODES, Trouble, WORKERS};
@@ -187,11 +187,6 @@ impl Operator<'_> {
 
     async fn back_up(&self) {
         let attempt = async || {
-            // The last release's backups from before the first channel are restored without a quarantine.
-            if self.site.setup.is_older {
-                let list = self.site.roostctl().run("channel list").await?;
-                until(!items(&list["channels"]).is_empty(), "there is no channel")?;
-            }
             let call = self.site.history.call(Request::Backup);
             let backup = self.site.roostctl().run("backup now").await?;
             self.backups.borrow_mut().insert(backup["name"].as_str().unwrap_or_default().to_owned(), call.id);
