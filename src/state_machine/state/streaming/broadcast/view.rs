@@ -152,7 +152,11 @@ impl store::BroadcastTask {
 
     /// Returns the error detail for a caller that timed out waiting for this task.
     pub fn timeout_reason(&self) -> String {
-        let state = if self.awaits_flush { "waits for a flush by" } else { "has not reached" };
+        let state = match self.kind() {
+            _ if self.awaits_flush => "waits for a flush by",
+            MessageType::CreatePartition if !self.begun => "waits for the query nodes, or has not reached",
+            _ => "has not reached",
+        };
         format!("broadcast {} ({}) {state} the streaming nodes", self.id, self.kind().as_str_name())
     }
 }
