@@ -20,6 +20,8 @@ const TENANT_ACTIONS: [Action; 7] = [Delete, Flush, Create, Reload, Reindex, Com
 const NEWER_TENANT_ACTIONS: [Action; 8] = [Import, Drop, Undrop, Idle, AddPartition, DropPartition, Truncate, Alias];
 const MILVUS_3_ACTIONS: [Action; 6] = [TwoPhaseImport, DropField, AddFunction, AddText, Snapshot, ExportSnapshot];
 const OPERATOR_ACTIONS: [Action; 8] = [Routine, FlushAll, Lead, Balance, Withdraw, DenyWrites, Collect, Backup];
+/// A second operator leaves nothing behind that the first one's restore could bring back.
+const COLLEAGUE_ACTIONS: [Action; 4] = [FlushAll, Lead, Balance, Collect];
 const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Export];
 
 /// Troubles meet on one worker only if a run keeps them to a few.
@@ -127,6 +129,9 @@ impl Draw<'_> {
         }
         users.extend([Role::Watcher, Role::Leases].map(|role| self.user(role, 3.0, 10.0)));
         users.extend((!cluster.is_older).then(|| self.user(Role::Guest, 2.0, 15.0)));
+        if !cluster.is_older && self.chance(0.5) {
+            users.push(UserPlan { does: self.some(&COLLEAGUE_ACTIONS), ..self.user(Role::Operator, 1.5, 6.0) });
+        }
         users
     }
 
