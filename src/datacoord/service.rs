@@ -130,7 +130,7 @@ service! {
     get_import_progress(internal::GetImportProgressRequest) -> internal::GetImportProgressResponse:
         write("GetImportProgress").unaudited() => |this, request| this.import_progress(request);
     list_imports(internal::ListImportsRequestInternal) -> internal::ListImportsResponse:
-        write("ListImports").unaudited() => |this, request| this.list_imports(request);
+        write("ListImports").unaudited() => |this, request| this.report_imports(request);
     commit_import(data::CommitImportRequest) -> common::Status:
         write("CommitImport").long_timeout() =>
         |this, request| this.commit_import(&request.call, request.message.job_id);

@@ -23,9 +23,7 @@ impl QueryCoord {
             self.serving.cache.wait(Instant::now() + RECHECK_DELAY, || !is_unserved().unwrap_or(true)).await;
         }
         // Such a proxy may use a delegator that is no longer published.
-        while self.proxies.owe_removal()
-            && self.proxies.wait_and_find_lagging(Instant::now() + limits::QUERY_RPC_TIMEOUT).await.is_some()
-        {
+        while self.proxies.wait_for_removals(Instant::now() + limits::QUERY_RPC_TIMEOUT).await.is_some() {
             tokio::time::sleep(RECHECK_DELAY).await;
         }
     }

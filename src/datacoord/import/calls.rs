@@ -8,7 +8,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::pb::common;
 use roost_state_machine::pb::internal::{
-    GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
+    GetImportProgressRequest, GetImportProgressResponse, ImportJobState, ImportRequestInternal, ImportResponse,
     ListImportsRequestInternal, ListImportsResponse,
 };
 use roost_state_machine::pb::store::{self, ImportStage};
@@ -111,6 +111,19 @@ impl DataCoord {
         self.read_imports(&request.call, read).await
     }
 
+    /// Like `list_imports`, for a caller who relies on the states. Must run on the leader.
+    pub(crate) async fn report_imports(
+        &self,
+        request: &CallContext<ListImportsRequestInternal>,
+    ) -> Result<ListImportsResponse, CallError> {
+        let response = self.list_imports(request).await?;
+        if response.states().any(|state| state == ImportJobState::Completed) {
+            self.wait_for_stale_proxies(&request.call).await?;
+        }
+        Ok(response)
+    }
+
+    /// Must run on the leader.
     pub(crate) async fn import_progress(
         &self,
         request: &CallContext<GetImportProgressRequest>,
@@ -119,7 +132,17 @@ impl DataCoord {
         let reason = format!("parse job id failed: strconv.ParseInt: parsing {id:?}: invalid syntax");
         let id = id.parse().map_err(|_| Rejection::invalid(reason))?;
         let read = move |view: &ImportView<'_>| Ok(progress::build_response(view, &find_job(view, id)?)?);
-        self.read_imports(&request.call, read).await
+        let response = self.read_imports(&request.call, read).await?;
+        if response.state() == ImportJobState::Completed {
+            self.wait_for_stale_proxies(&request.call).await?;
+        }
+        Ok(response)
+    }
+
+    /// A proxy that has missed a release still searches the released delegators, which lack the imported rows.
+    pub(super) async fn wait_for_stale_proxies(&self, call: &Call) -> Result<(), CallError> {
+        let Some(proxy) = self.proxies.wait_for_removals(call.reply_deadline()).await else { return Ok(()) };
+        Err(CallError::unfinished(format!("searches through proxy {proxy} may lack the imported rows"), proxy))
     }
 
     pub async fn require_import(&self, call: &Call, id: i64) -> Result<(), CallError> {

@@ -114,7 +114,7 @@ impl OperatorService {
             MethodSpec::local("ListTasks").unaudited().viewer(),
             MethodSpec::write("CancelTask").operator(),
             MethodSpec::local("ListImportJobs").unaudited().viewer(),
-            MethodSpec::local("DescribeImportJob").unaudited().viewer(),
+            MethodSpec::leader("DescribeImportJob").idempotent().unaudited().viewer(),
             MethodSpec::write("AbortImportJob").operator(),
             MethodSpec::write("CommitImportJob").long_timeout().operator(),
             MethodSpec::local("ListResources").unaudited().viewer(),

@@ -76,12 +76,16 @@ pub struct InvalidationBarrier {
 }
 
 impl InvalidationBarrier {
+    pub fn has_removal(&self) -> bool {
+        self.conn.owes_removal()
+    }
+
     /// Waits until the proxy has processed the invalidations, is known not to serve clients, or has been unresponsive
     /// for a long time without owing a removal. Returns the proxy's id if the deadline expires first.
     pub async fn wait_and_find_lagging(self, deadline: Instant) -> Option<i64> {
         let mut processed_seq = self.conn.processed_seq.subscribe();
         let mut waived_seq = self.conn.waived_seq.subscribe();
-        let owes_removal = self.conn.owes_removal();
+        let owes_removal = self.has_removal();
         tokio::select! {
             biased;
             _ = processed_seq.wait_for(|seq| *seq >= self.latest_seq) => None,
@@ -142,7 +146,7 @@ impl ProxyConnection {
         self.wake.notify_one();
     }
 
-    pub fn owes_removal(&self) -> bool {
+    fn owes_removal(&self) -> bool {
         self.state.lock().removal_seq.is_some()
     }
 

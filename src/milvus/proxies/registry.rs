@@ -88,11 +88,6 @@ impl ProxyRegistry {
         self.queue(Invalidation::ShardLeaders(collection_id), Urgency::Removal);
     }
 
-    /// Whether any proxy has yet to confirm a removal, or to be evicted for it.
-    pub fn owe_removal(&self) -> bool {
-        self.connections.lock().iter().any(|conn| conn.owes_removal())
-    }
-
     fn queue(&self, item: Invalidation, urgency: Urgency) {
         for conn in self.connections.lock().iter() {
             conn.invalidate(std::slice::from_ref(&item), urgency);
@@ -102,6 +97,15 @@ impl ProxyRegistry {
     /// Waits until each proxy has processed the invalidations of all changes that were applied before this call.
     /// Returns `None` on success, or the id of a lagging proxy if the deadline expires first.
     pub async fn wait_and_find_lagging(&self, deadline: Instant) -> Option<i64> {
+        self.wait_for(|_| true, deadline).await
+    }
+
+    /// Like `wait_and_find_lagging`, but only for the proxies that must confirm a removal or be evicted.
+    pub async fn wait_for_removals(&self, deadline: Instant) -> Option<i64> {
+        self.wait_for(InvalidationBarrier::has_removal, deadline).await
+    }
+
+    async fn wait_for(&self, is_awaited: fn(&InvalidationBarrier) -> bool, deadline: Instant) -> Option<i64> {
         let _phase = trace::enter(CallPhase::ProxyCaches);
         let first_id = (*self.first_id.lock())?;
         let requests = self.requests.lock().clone();
@@ -113,7 +117,8 @@ impl ProxyRegistry {
         let Ok(Some(barrier)) = tokio::time::timeout_at(deadline.into(), round_trip).await else {
             return Some(first_id);
         };
-        let timed_out = join_all(barrier.into_iter().map(|barrier| barrier.wait_and_find_lagging(deadline))).await;
+        let awaited = barrier.into_iter().filter(is_awaited);
+        let timed_out = join_all(awaited.map(|barrier| barrier.wait_and_find_lagging(deadline))).await;
         timed_out.into_iter().flatten().next()
     }
 
