@@ -95,6 +95,17 @@ async fn fetch_from_any_node(ctx: &Context, all_members: bool) -> Result<ShowSet
     fetch_settings(&ctx.dialer.any_node().await?, all_members).await
 }
 
+/// A node that is cut off or has a full disk answers from its old state, so another one is preferred.
+async fn fetch_current(ctx: &Context) -> Result<ShowSettingsResponse, CtlError> {
+    let is_current = |response: &ShowSettingsResponse| response.nodes.iter().all(|node| node.current);
+    let first = fetch_from_any_node(ctx, false).await?;
+    if is_current(&first) {
+        return Ok(first);
+    }
+    let ask = |session| async move { fetch_settings(&session, false).await.ok().filter(is_current) };
+    Ok(ctx.dialer.first_result(ask).await.unwrap_or(first))
+}
+
 pub async fn fetch_settings(session: &CtlSession, all_members: bool) -> Result<ShowSettingsResponse, CtlError> {
     let request = ShowSettingsRequest { all_members };
     session.call(request, async |channel, req| client(channel).show_settings(req).await).await
@@ -108,7 +119,8 @@ pub async fn get_value(ctx: &Context, key: &str) -> Result<String, CtlError> {
 }
 
 async fn show(ctx: &Context, pattern: Option<&str>, changed: bool, node: Option<u64>) -> Result<(), CtlError> {
-    let ShowSettingsResponse { nodes, unconfirmed } = fetch_from_any_node(ctx, node.is_some()).await?;
+    let response = if node.is_some() { fetch_from_any_node(ctx, true).await } else { fetch_current(ctx).await };
+    let ShowSettingsResponse { nodes, unconfirmed } = response?;
     let Some(mut member) = nodes.into_iter().find(|entry| node.is_none_or(|id| id == entry.node)) else {
         let unresponsive = unconfirmed.into_iter().find(|entry| Some(entry.node) == node);
         let reason = unresponsive.map_or("it is not a member".to_owned(), |entry| one_line(&entry.reason));
@@ -122,7 +134,7 @@ async fn show(ctx: &Context, pattern: Option<&str>, changed: bool, node: Option<
     }
     member.settings.retain(|setting| !changed || is_changed(setting));
     if !member.current {
-        output::warn("no leader answered, so the node may lack the latest changes");
+        output::warn("the node could not catch up with a leader, so it may lack the latest changes");
     }
     let milvus_settings = member.settings.iter().filter(|setting| setting.scope == "milvus");
     let names = milvus_settings.map(|setting| (setting.key.as_str(), display_name(&setting.key))).collect();

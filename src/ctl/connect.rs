@@ -204,6 +204,24 @@ impl CtlDialer {
         responses
     }
 
+    /// Asks all endpoints concurrently, and returns the first result that comes within one probe timeout.
+    pub async fn first_result<A, F>(&self, ask: impl Fn(CtlSession) -> F) -> Option<A>
+    where
+        F: Future<Output = Option<A>>,
+    {
+        let deadline = Instant::now() + self.timeout.min(limits::CTL_PROBE_TIMEOUT);
+        let mut attempts = FuturesUnordered::new();
+        for endpoint in &self.endpoints {
+            attempts.push(async { ask(self.probe(endpoint, deadline).await.ok()?.0).await });
+        }
+        while let Some(result) = attempts.next().await {
+            if result.is_some() {
+                return result;
+            }
+        }
+        None
+    }
+
     /// Returns a session with the node at this address, without trying others.
     pub async fn connect_to(&self, address: &str) -> Result<CtlSession, CtlError> {
         let endpoint = address.parse().map_err(CtlError::Failed)?;

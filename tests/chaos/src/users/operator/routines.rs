@@ -99,7 +99,10 @@ impl Operator<'_> {
             }
             // The repeated command may be refused.
             let second = self.site.roostctl().run(command).await;
-            let output = self.site.roostctl().run(query).await?.to_string();
+            let output = self.site.roostctl().run(query).await?;
+            // `config show` also answers without a quorum, and says so.
+            until(output["current"] != false, &output)?;
+            let output = output.to_string();
             let holds = expected.strip_prefix('!').map_or_else(|| output.contains(expected), |it| !output.contains(it));
             is_certain
                 .set(was_certain && first.is_ok() && second.as_ref().err().is_none_or(|it| it.text.contains("exist")));
