@@ -88,7 +88,7 @@ pub(super) fn rewrite_state(txn: &mut Txn<'_>) -> io::Result<()> {
 fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
     let next = View::new(txn).next_id()?.checked_add(RESTORE_MARGIN);
     let next = next.ok_or_else(|| io::Error::other("the id space is used up"))?;
-    // Every release must restore a backup to the same state, so the backup's own rules apply.
+    // Under one cluster id, every release must restore the same state, so the backup's own rules apply.
     let view = View::new(txn);
     let backup_ms = if view.rules()?.ids_skip_time_since_backup() { view.clock_ms()? } else { 0 };
     ID_COUNTER.put(txn, &(), &IdCounter { next, backup_ms });
@@ -194,7 +194,7 @@ mod tests {
         assert!(SESSIONS.page(&tables, &(), None, 9).unwrap().is_empty());
         assert!(REPLIES.page(&tables, &(), None, 9).unwrap().is_empty());
         assert!(REPLY_PAGES.page(&tables, &(), None, 9).unwrap().is_empty());
-        assert_eq!(tables.len(Space::VERSIONS), 0, "no wording is left");
+        assert_eq!(tables.len(Space::VERSIONS), 2, "no wording is left beside the quarantine's keys");
         assert!(RETIRED_REPLIES.page(&tables, &(), None, 9).unwrap().is_empty());
         assert_eq!(CLOCK.get(&tables, &()).unwrap(), Some(Clock { now_ms: 5000, ..Clock::default() }));
         let reply = apply(&mut tables, 100, 8000, 0);
@@ -304,7 +304,8 @@ mod tests {
         rewrite_state(&mut txn).unwrap();
         let rows = txn.into_rows();
         tables.commit(rows);
-        let revision = 2 + restored::REVISION_MARGIN.cast_signed();
+        // The quarantine takes one revision.
+        let revision = 3 + restored::REVISION_MARGIN.cast_signed();
         let now = keyspace::revisions(&tables).unwrap();
         assert_eq!((now.current, now.compacted), (revision, revision));
         // The old cluster may have continued for a while after the backup.
