@@ -99,7 +99,7 @@ async fn fetch_from_any_node(ctx: &Context, all_members: bool) -> Result<ShowSet
 async fn fetch_current(ctx: &Context) -> Result<ShowSettingsResponse, CtlError> {
     let is_current = |response: &ShowSettingsResponse| response.nodes.iter().all(|node| node.current);
     let first = fetch_from_any_node(ctx, false).await?;
-    if is_current(&first) {
+    if is_current(&first) || !ctx.dialer.has_choice() {
         return Ok(first);
     }
     let ask = |session| async move { fetch_settings(&session, false).await.ok().filter(is_current) };

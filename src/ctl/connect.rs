@@ -204,6 +204,10 @@ impl CtlDialer {
         responses
     }
 
+    pub fn has_choice(&self) -> bool {
+        self.endpoints.len() > 1
+    }
+
     /// Asks all endpoints concurrently, and returns the first result that comes within one probe timeout.
     pub async fn first_result<A, F>(&self, ask: impl Fn(CtlSession) -> F) -> Option<A>
     where

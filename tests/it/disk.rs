@@ -173,6 +173,7 @@ async fn one_full_disk_fails_no_call() {
     assert_eq!(last_log_index(&cluster, 2).await, paused_at);
     cluster.client(1).create("meanwhile").await.unwrap();
     cluster.client(2).describe("meanwhile").await.expect("the leader answers for the node");
+    assert_newest_settings_are_shown(&cluster).await;
     soon("health names the node", async || {
         let health = cluster.ctl(&["cluster", "health", "--allow-degraded"]).await;
         (health.code == 0 && health.stdout.contains("node 2 raised NOSPACE")).then_some(())
@@ -188,6 +189,15 @@ async fn one_full_disk_fails_no_call() {
     assert!(acknowledged.iter().all(|name| names.contains(name)));
     cluster.hash().await;
     cluster.kill_all();
+}
+
+/// Node 2 must have stopped following the Raft log.
+async fn assert_newest_settings_are_shown(cluster: &Cluster) {
+    cluster.ctl(&["config", "set", "limits.max_shards=3"]).await.ok();
+    let show = ["-o", "json", "config", "show", "limits.max_shards"];
+    let endpoints = [2, 1].map(|id| cluster.addrs(id).internal);
+    assert_eq!(ctl::run(&endpoints[..1], &show).await.json()["current"], false);
+    assert_eq!(ctl::run(&endpoints, &show).await.json()["settings"][0]["value"], "3");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -63,19 +63,3 @@ async fn settings_change_while_the_nodes_run() {
     cluster.ctl(&["log", "level", "trace", "--for", "1m", "--node", &id.to_string()]).await.ok();
     cluster.wait_for_log_line(id, "TRACE").await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn roostctl_passes_over_a_node_with_old_settings() {
-    let mut cluster = Cluster::start(3).await;
-    let [full, sound] = cluster.followers().await[..] else { panic!("three nodes have two followers") };
-    reconfigure(&mut cluster, full, "storage: { min_free_bytes: 1000000000000000 }\n");
-    cluster.restart(full);
-    cluster.wait_for_problem("disk_full").await;
-    let set = ["--timeout", "60s", "config", "set", "limits.max_shards=3"];
-    soon("the change is accepted", async || (cluster.ctl(&set).await.code == 0).then_some(())).await;
-    assert_ne!(get_setting(&cluster, full, "limits.max_shards").await["value"], "3");
-
-    let endpoints = [full, sound].map(|id| cluster.addrs(id).internal);
-    let shown = ctl::run(&endpoints, &["-o", "json", "config", "show", "limits.max_shards"]).await.json();
-    assert_eq!((&shown["node"], &shown["settings"][0]["value"]), (&json!(sound), &json!("3")));
-}
