@@ -32,6 +32,11 @@ impl QueryCoord {
         })
     }
 
+    /// A release ends the wait for the delegators, but a proxy may have missed it. Must run on the leader.
+    pub async fn wait_for_stale_proxies(&self, call: &Call) -> Result<(), CallError> {
+        self.proxies.wait_for_stale(call).await
+    }
+
     async fn switch_delegators(&self, call: &Call, collection: i64) -> Result<(), CallError> {
         let term = self.serving.with_state(|state| state.term()).await?;
         let version = self.new_target(call, move |state| state.read_truncated_target(collection)).await?;

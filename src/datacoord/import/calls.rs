@@ -139,10 +139,12 @@ impl DataCoord {
         Ok(response)
     }
 
-    /// A proxy that has missed a release still searches the released delegators, which lack the imported rows.
-    pub(super) async fn wait_for_stale_proxies(&self, call: &Call) -> Result<(), CallError> {
-        let Some(proxy) = self.proxies.wait_for_removals(call.reply_deadline()).await else { return Ok(()) };
-        Err(CallError::unfinished(format!("searches through proxy {proxy} may lack the imported rows"), proxy))
+    /// Unlike a change, a report may be asked for again.
+    async fn wait_for_stale_proxies(&self, call: &Call) -> Result<(), CallError> {
+        self.proxies.wait_for_stale(call).await.map_err(|error| match error {
+            CallError::Committed(Rejection::Unfinished { detail, .. }) => Rejection::Unavailable { detail }.into(),
+            other => other,
+        })
     }
 
     pub async fn require_import(&self, call: &Call, id: i64) -> Result<(), CallError> {

@@ -36,7 +36,7 @@ impl DataCoord {
                 return Err(CallError::unfinished(detail, job.collection_id));
             }
         }
-        self.wait_for_stale_proxies(call).await
+        self.proxies.wait_for_stale(call).await
     }
 
     /// Aborts a two-phase import at the user's request. Must run on the leader.

@@ -79,6 +79,7 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
         | Event::CollectionSnapshotsChanged { .. }
         | Event::SettingChanged { .. }
         | Event::MigrationChanged
+        | Event::DelegatorWithdrawn
         | Event::GarbageChanged => Vec::new(),
     })
 }

@@ -19,9 +19,9 @@ const KEEP_ALIVES_PER_TTL: u32 = 3;
 /// That client looks twice a second for leases to renew. The proxy then asks once more before it exits.
 const EXIT_MARGIN: Duration = Duration::from_secs(1);
 
-/// Whether a proxy that misses this event may allow too much, or answer from the wrong collection. A dropped or released
-/// one is served until its query nodes hear of that. Other stale entries only make calls fail, which is no reason to
-/// end all proxies when the leader cannot reach them.
+/// Whether a proxy that misses this event may allow too much, or answer from the wrong collection. A delegator serves
+/// until it hears of its release. Other stale entries only make calls fail, which is no reason to end all proxies when
+/// the leader cannot reach them.
 pub(super) fn is_removal(event: &Event) -> bool {
     matches!(
         event,
@@ -31,6 +31,7 @@ pub(super) fn is_removal(event: &Event) -> bool {
             | Event::CollectionRenamed { .. }
             | Event::CollectionDropped { .. }
             | Event::LoadEnded { .. }
+            | Event::DelegatorWithdrawn
     )
 }
 

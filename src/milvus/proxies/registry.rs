@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNodeError;
 use roost_platform::trace::{self, CallPhase};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
@@ -74,23 +77,18 @@ impl ProxyRegistry {
         let collection = collection_name;
         let partition = partition_name;
         let item = Invalidation::Meta(StaleMeta { msg_type, database, collection, collection_id, partition });
-        self.queue(item, Urgency::Routine);
+        self.queue(item);
         Ok(())
     }
 
     /// Makes every proxy call GetShardLeaders before its next search of the collection. Does not wait.
     pub fn invalidate_shard_leaders(&self, collection_id: i64) {
-        self.queue(Invalidation::ShardLeaders(collection_id), Urgency::Routine);
+        self.queue(Invalidation::ShardLeaders(collection_id));
     }
 
-    /// Like `invalidate_shard_leaders`, but a proxy that cannot confirm it is evicted.
-    pub fn withdraw_shard_leaders(&self, collection_id: i64) {
-        self.queue(Invalidation::ShardLeaders(collection_id), Urgency::Removal);
-    }
-
-    fn queue(&self, item: Invalidation, urgency: Urgency) {
+    fn queue(&self, item: Invalidation) {
         for conn in self.connections.lock().iter() {
-            conn.invalidate(std::slice::from_ref(&item), urgency);
+            conn.invalidate(std::slice::from_ref(&item), Urgency::Routine);
         }
     }
 
@@ -103,6 +101,16 @@ impl ProxyRegistry {
     /// Like `wait_and_find_lagging`, but only for the proxies that must confirm a removal or be evicted.
     pub async fn wait_for_removals(&self, deadline: Instant) -> Option<i64> {
         self.wait_for(InvalidationBarrier::has_removal, deadline).await
+    }
+
+    /// Waits until no proxy may search a released or withdrawn delegator, which misses imports and truncations. Must
+    /// run on the leader.
+    pub async fn wait_for_stale(&self, call: &Call) -> Result<(), CallError> {
+        let Some(proxy) = self.wait_for_removals(call.reply_deadline()).await else { return Ok(()) };
+        if Instant::now() < call.reply_deadline() {
+            return Err(CallError::Retry(RaftNodeError::Unknown("the term has ended, or only just begun".into())));
+        }
+        Err(CallError::unfinished(format!("searches through proxy {proxy} may be outdated"), proxy))
     }
 
     async fn wait_for(&self, is_awaited: fn(&InvalidationBarrier) -> bool, deadline: Instant) -> Option<i64> {

@@ -342,6 +342,7 @@ impl Invalidation {
             | Event::SettingChanged { .. }
             | Event::MigrationChanged
             | Event::GarbageChanged
+            | Event::DelegatorWithdrawn
             | Event::ServingChanged { .. } => Invalidation::default(),
         }
     }

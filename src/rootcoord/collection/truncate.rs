@@ -27,6 +27,7 @@ impl Catalog {
         if let Some(collection_id) = self.delete_rows(request).await? {
             querycoord.wait_for_truncation(&request.call, collection_id).await?;
         }
+        querycoord.wait_for_stale_proxies(&request.call).await?;
         Ok(TruncateCollectionResponse { status: Some(common::Status::default()) })
     }
 

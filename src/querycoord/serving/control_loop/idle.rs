@@ -127,8 +127,6 @@ impl ControlLoop<'_> {
 
     pub(super) fn release_idle(&mut self, collection_id: i64) {
         let Some(load_ts) = self.state.get(&collection_id).map(|state| state.load.updated_ts) else { return };
-        // A proxy that has missed the probes still searches the delegators, which get no further target.
-        self.task.proxies.withdraw_shard_leaders(collection_id);
         self.propose(collection_id, ReleaseIdle { collection_id, load_ts });
     }
 

@@ -62,9 +62,6 @@ impl ControlLoop<'_> {
         if update.is_some() && plan.ready {
             tracing::info!(collection = id, version = target.version, "query nodes serve the target");
         }
-        if self.abandons_delegator(recorded, plan) {
-            self.task.proxies.withdraw_shard_leaders(id);
-        }
         let command = RecordServing {
             collection_id: id,
             load_ts: meta.load.updated_ts,
@@ -74,15 +71,6 @@ impl ControlLoop<'_> {
         };
         self.propose(id, command);
         true
-    }
-
-    /// Whether the plan unpublishes a delegator of a live node. It serves its old target until it is released.
-    fn abandons_delegator(&self, recorded: &store::Serving, plan: &LoadPlan) -> bool {
-        let is_kept = |old: &store::Delegator| {
-            plan.delegators.iter().flatten().any(|(channel, node, _)| *channel == old.channel && *node == old.node)
-        };
-        let mut published = recorded.replicas.iter().flat_map(|replica| &replica.delegators);
-        published.any(|old| self.views.contains_key(&old.node) && !is_kept(old))
     }
 
     /// Marks new replicas as complete once they serve, and returns whether it did. Commit their delegators first.

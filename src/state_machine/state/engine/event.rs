@@ -174,6 +174,8 @@ pub enum Event {
     ServingChanged {
         collection_id: i64,
     },
+    /// A delegator is no longer published, but its node may still serve it. It follows an [`Event::ServingChanged`].
+    DelegatorWithdrawn,
     /// A cluster setting was set or removed. `name` is a Roost setting or a Milvus config key.
     SettingChanged {
         name: String,

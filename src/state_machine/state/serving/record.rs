@@ -1,13 +1,15 @@
 //! Records what query nodes have loaded.
 
-use std::fmt;
+use std::collections::BTreeSet;
+use std::{fmt, io};
 
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::Recorded;
 use super::load::row::is_load_current;
 use crate::pb::store;
-use crate::state::cluster::journal;
+use crate::state::cluster::{journal, worker};
 use crate::state::engine::tables::SERVINGS;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
@@ -97,8 +99,25 @@ impl Apply for RecordServing {
         if row.channels != old.channels || row.partitions != old.partitions || row.replicas != old.replicas {
             ctx.events.push(Event::ServingChanged { collection_id });
         }
+        if withdraws_delegator(ctx.txn, &old, &row)? {
+            ctx.events.push(Event::DelegatorWithdrawn);
+        }
         Ok(Recorded { changed })
     }
+}
+
+/// Whether `new` lacks a delegator whose node is still registered. That serves its old target until it is released.
+fn withdraws_delegator(read: &dyn Read, old: &store::Serving, new: &store::Serving) -> io::Result<bool> {
+    fn published(row: &store::Serving) -> BTreeSet<(&str, i64)> {
+        let delegators = row.replicas.iter().flat_map(|replica| &replica.delegators);
+        delegators.map(|delegator| (delegator.channel.as_str(), delegator.node)).collect()
+    }
+    for (_, node) in published(old).difference(&published(new)) {
+        if worker::find(read, *node, store::WorkerRole::QueryNode)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl fmt::Display for RecordServing {

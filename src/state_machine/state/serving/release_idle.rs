@@ -36,7 +36,7 @@ impl Apply for ReleaseIdle {
             }
             row.clear_unserved();
             SERVINGS.put(ctx.txn, &collection_id, &row);
-            ctx.events.push(Event::ServingChanged { collection_id });
+            ctx.events.extend([Event::ServingChanged { collection_id }, Event::DelegatorWithdrawn]);
         }
         Ok(Recorded { changed })
     }

@@ -225,6 +225,30 @@ fn records_apply_only_to_their_own_load() {
     assert_eq!(world.view().serving(collection_id).unwrap(), store::Serving::default());
 }
 
+#[test]
+fn every_node_learns_that_a_live_delegator_is_withdrawn() {
+    let mut world = World::with_workers();
+    let created = world.run(Command::CreateCollection(create_collection("", "c")));
+    let Reply::CollectionCreated { collection_id, .. } = created else { panic!("{created:?}") };
+    world.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v"))));
+    world.run(load_command(collection_id));
+    let load_ts = world.view().load(collection_id).unwrap().unwrap().updated_ts;
+    let [first, second] = [(); 2].map(|()| world.query_node(&[]));
+    let unregistered = second + 1000;
+    let publish = |node| {
+        let target = Some(ServedTarget { version: 7, channels: vec!["v".into()], partitions: vec![1] });
+        let waiting = Some(PartitionProgress::default());
+        let replicas = Some(vec![ServedReplica { delegators: vec![("v".into(), node, true)], ..Default::default() }]);
+        Command::from(RecordServing { collection_id, load_ts, target, waiting, replicas })
+    };
+    let mut withdraws = |command| world.apply(&entry(TS_MS, None, command)).1.contains(&Event::DelegatorWithdrawn);
+    assert!(!withdraws(publish(unregistered)));
+    assert!(!withdraws(publish(first)));
+    assert!(withdraws(publish(second)));
+    assert!(!withdraws(publish(second)));
+    assert!(withdraws(ReleaseIdle { collection_id, load_ts }.into()));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
