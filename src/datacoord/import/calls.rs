@@ -3,6 +3,7 @@
 use prost::Message as _;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNodeError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits::LIST_PAGE_SIZE;
@@ -143,6 +144,7 @@ impl DataCoord {
     async fn wait_for_stale_proxies(&self, call: &Call) -> Result<(), CallError> {
         self.proxies.wait_for_stale(call).await.map_err(|error| match error {
             CallError::Committed(Rejection::Unfinished { detail, .. }) => Rejection::Unavailable { detail }.into(),
+            CallError::Retry(_) => RaftNodeError::NotLeader.into(),
             other => other,
         })
     }

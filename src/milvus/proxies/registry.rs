@@ -21,6 +21,8 @@ use super::invalidation::{Invalidation, StaleMeta, Urgency};
 
 /// Maximum number of barrier requests that may be queued for the proxy task.
 const BARRIER_REQUESTS_MAX: usize = 8192;
+/// Time for the proxy task to answer a call that has none left.
+const ROUND_TRIP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Stands for the proxies until a new leader has read their sessions.
 const UNKNOWN_PROXY: i64 = 0;
 
@@ -106,8 +108,9 @@ impl ProxyRegistry {
     /// Waits until no proxy may search a released or withdrawn delegator, which misses imports and truncations. Must
     /// run on the leader.
     pub async fn wait_for_stale(&self, call: &Call) -> Result<(), CallError> {
-        let Some(proxy) = self.wait_for_removals(call.reply_deadline()).await else { return Ok(()) };
-        if Instant::now() < call.reply_deadline() {
+        let deadline = call.reply_deadline().max(Instant::now() + ROUND_TRIP_TIMEOUT);
+        let Some(proxy) = self.wait_for_removals(deadline).await else { return Ok(()) };
+        if Instant::now() < deadline {
             return Err(CallError::Retry(RaftNodeError::Unknown("the term has ended, or only just begun".into())));
         }
         Err(CallError::unfinished(format!("searches through proxy {proxy} may be outdated"), proxy))
