@@ -36,6 +36,8 @@ impl DroppedNames {
     /// Records names from this call on, until `shutdown` is requested.
     pub fn run(self: Arc<Self>, raft: Arc<dyn RaftNode>, shutdown: Shutdown) -> impl Future<Output = ()> + Send {
         let mut changes = raft.changes();
+        // This process has not seen the changes before its start.
+        self.note_removal();
         async move {
             self.resync(raft.as_ref());
             loop {
@@ -49,7 +51,10 @@ impl DroppedNames {
                             self.record(raft.as_ref(), event);
                         }
                     }
-                    StateChange::Reset => self.resync(raft.as_ref()),
+                    StateChange::Reset => {
+                        self.note_removal();
+                        self.resync(raft.as_ref());
+                    }
                 }
             }
         }
@@ -68,7 +73,7 @@ impl DroppedNames {
 
     fn record(&self, raft: &dyn RaftNode, event: &Event) {
         if is_removal(event) {
-            *self.last_removal.lock() = Some(Instant::now());
+            self.note_removal();
         }
         match event {
             Event::DatabaseCreated { name, .. } => self.databases.lock().add(name),
@@ -79,7 +84,11 @@ impl DroppedNames {
         }
     }
 
-    /// Whether a right was removed so recently that the previous leader may neither have delivered that nor evicted.
+    fn note_removal(&self) {
+        *self.last_removal.lock() = Some(Instant::now());
+    }
+
+    /// Whether a removal may be so recent that the previous leader has neither delivered it nor evicted.
     pub(super) fn has_recent_removal(&self) -> bool {
         self.last_removal.lock().is_some_and(|at| at.elapsed() < 2 * REMOVAL_TIMEOUT)
     }
