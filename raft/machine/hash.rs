@@ -12,26 +12,26 @@ use crate::kv::Space;
 pub struct StateHash([u64; 4]);
 
 impl StateHash {
+    /// Returns the hash of a state with only this row. A missing row, and one outside the hash, count as zero.
+    pub fn of_row(space: Space, key: &[u8], value: Option<&[u8]>) -> Self {
+        value.filter(|_| space.is_hashed()).map_or_default(|value| StateHash(digest(space, key, value)))
+    }
+
+    /// Replaces one row's part with another.
+    pub fn replace(&mut self, old: StateHash, new: StateHash) {
+        for ((word, old), new) in self.0.iter_mut().zip(old.0).zip(new.0) {
+            *word = word.wrapping_sub(old).wrapping_add(new);
+        }
+    }
+
     /// Adds a row, if the hash covers its space.
     pub fn add(&mut self, space: Space, key: &[u8], value: &[u8]) {
-        if !space.is_hashed() {
-            return;
-        }
-        let row = digest(space, key, value);
-        for (word, part) in self.0.iter_mut().zip(row) {
-            *word = word.wrapping_add(part);
-        }
+        self.replace(StateHash::default(), StateHash::of_row(space, key, Some(value)));
     }
 
     /// Removes a row that was added before, if the hash covers its space.
     pub fn remove(&mut self, space: Space, key: &[u8], value: &[u8]) {
-        if !space.is_hashed() {
-            return;
-        }
-        let row = digest(space, key, value);
-        for (word, part) in self.0.iter_mut().zip(row) {
-            *word = word.wrapping_sub(part);
-        }
+        self.replace(StateHash::of_row(space, key, Some(value)), StateHash::default());
     }
 }
 

@@ -33,6 +33,9 @@ pub trait Machine: Send + Sync + 'static {
     /// The lowest apply version at which commands are proposed. A majority suffices to raise the version to it.
     const OLDEST_SERVED_VERSION: u32 = FIRST_APPLY_VERSION;
 
+    /// The lowest apply version at which a disk keeps its Raft log in files. Older releases cannot open such a disk.
+    const LOG_FILES_VERSION: u32 = FIRST_APPLY_VERSION;
+
     /// Executes one command and returns its encoded reply. A rejection is also a reply. An `Err` stops the node,
     /// and a restart executes the same command again. So it may only mean that the storage has failed (see
     /// [`Txn::check_storage`]), or that this binary cannot decode the command.

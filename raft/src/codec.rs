@@ -31,6 +31,14 @@ pub fn encode_entry(entry: &LogEntry) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
+/// Returns about the length of [`encode_entry`]'s output.
+pub fn entry_bytes(entry: &LogEntry) -> usize {
+    match &entry.payload {
+        Payload::Normal(command) => HEADER_BYTES + 16 + command.data.len(),
+        Payload::Blank | Payload::Membership(_) => HEADER_BYTES,
+    }
+}
+
 /// Like [`encode_entry`], but appends to `out`.
 pub fn encode_entry_into(entry: &LogEntry, out: &mut Vec<u8>) -> io::Result<()> {
     let (tag, head, body): (u8, Option<(u64, u64)>, Bytes) = match &entry.payload {

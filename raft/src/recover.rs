@@ -17,6 +17,7 @@ use crate::codec::corrupt;
 use crate::log::{LogOpenError, LogStore};
 use crate::machine::Machine;
 use crate::storage::engine::Engine;
+use crate::storage::log_files::LOG_DIR;
 use crate::storage::marker::{ClusterId, DiskError, DiskMarker};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
 use crate::storage::wal::WalSyncer;
@@ -34,7 +35,7 @@ pub struct ReplayedState {
     /// The node's addresses in the last membership of its log.
     pub member: Member,
     pub cluster_id: ClusterId,
-    /// The last index that the node had applied before the replay.
+    /// The last index that the node had applied, as far as its disk shows.
     pub applied_index: u64,
     pub last_log_index: u64,
 }
@@ -67,9 +68,9 @@ async fn replay_copy<M: Machine>(
     let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&copy.join("db"), RocksBudget::default())?);
     let (node_id, cluster_id) = read_identity(engine.as_ref(), expected)?;
     let wal = WalSyncer::start(engine.clone(), &copy.join(MARK_FILE))?;
-    let mut log = LogStore::open(engine.clone(), wal.clone()).map_err(to_recovery_error)?;
-    let mut store = StateStore::open(engine, wal, copy.join("snapshots"), machine)?;
-    let applied_index = store.applied_state().await?.0.map_or(0, |id| id.index());
+    let mut log = LogStore::open(engine.clone(), wal, &copy.join("db")).map_err(to_recovery_error)?;
+    let mut store = StateStore::open(engine, copy.join("snapshots"), machine)?;
+    let applied_index = store.applied_state().await?.0.max(log.committed()?).map_or(0, |id| id.index());
     apply_remaining(&mut log, &mut store).await?;
     let (last, membership) = store.applied_state().await?;
     let not_member = || corrupt(format!("node {node_id} is not a member of its cluster; use another node or a backup"));
@@ -134,10 +135,10 @@ fn to_recovery_error(error: LogOpenError) -> io::Error {
 }
 
 fn copy_disk(from: &Path, to: &Path) -> io::Result<()> {
-    for dir in ["db", "snapshots"] {
-        fs::create_dir_all(to.join(dir))?;
-        if from.join(dir).try_exists()? {
-            copy_files(&from.join(dir), &to.join(dir))?;
+    for dir in ["db".into(), Path::new("db").join(LOG_DIR), "snapshots".into()] {
+        fs::create_dir_all(to.join(&dir))?;
+        if from.join(&dir).try_exists()? {
+            copy_files(&from.join(&dir), &to.join(&dir))?;
         }
     }
     if from.join(MARK_FILE).try_exists()? {
@@ -148,15 +149,17 @@ fn copy_disk(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Hard-links the immutable files, which hold most of the data, and copies the others.
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let source = entry.path();
-        let target = to.join(entry.file_name());
-        let is_immutable = source.extension().is_some_and(|extension| extension == "sst" || extension == "snapshot");
+    let sources = fs::read_dir(from)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let has_extension = |path: &Path, wanted: &str| path.extension().is_some_and(|extension| extension == wanted);
+    let newest_segment = sources.iter().filter(|path| has_extension(path, "seg")).max();
+    for source in &sources {
+        let target = to.join(source.file_name().unwrap_or_default());
+        let is_written_once = ["sst", "snapshot", "seg"].iter().any(|extension| has_extension(source, extension));
+        let is_immutable = is_written_once && Some(source) != newest_segment;
         // Some file systems do not support hard links.
-        let is_linked = is_immutable && fs::hard_link(&source, &target).is_ok();
+        let is_linked = is_immutable && fs::hard_link(source, &target).is_ok();
         if !is_linked && source.metadata()?.is_file() {
-            fs::copy(&source, &target)?;
+            fs::copy(source, &target)?;
         }
     }
     Ok(())

@@ -112,7 +112,7 @@ fn create_data_dir(
     let cluster_id = new_cluster_id(&staged, members, &amendment);
     let mut marker = DiskMarker::open(&engine, node_id).map_err(io::Error::other)?;
     marker.join(&engine, cluster_id).map_err(io::Error::other)?;
-    engine.sync()?;
+    engine.flush()?;
     create_mark(&data_dir.join("synced.mark"))?;
     File::open(data_dir)?.sync_all()?;
     Ok(RestoredCluster { cluster_id, index })

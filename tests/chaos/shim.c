@@ -26,7 +26,7 @@ struct control {
     /* Additional duration of each access to the folders "store" and "backups", and the percentage that fails. */
     int64_t store_delay_us;
     int64_t store_refused_percent;
-    /* While it is set, syncs, writes to files and reads of RocksDB's tables do not return. */
+    /* While it is set, syncs, writes to files and reads of tables and of the Raft log do not return. */
     int64_t disk_hangs;
     /* While it is set, those reads fail as on a bad sector. */
     int64_t disk_is_unreadable;
@@ -51,10 +51,12 @@ static volatile struct control *control;
 #define POWER_LOSS 77
 
 static int sync_fails(void);
+static int write_fails(void);
 static const char *opened_for(const char *path);
 static int store_refuses(const char *path);
 
 #define SYNC_FAILS() sync_fails()
+#define WRITE_FAILS() write_fails()
 #define REFUSES(path) store_refuses(path)
 #define OPENED_FOR(path) opened_for(path)
 #include "../../raft/tests/it/sync_shim.c"
@@ -208,19 +210,22 @@ ssize_t pread(int fd, void *data, size_t length, off_t offset) {
 /* Rust's name for the same call. */
 ssize_t pread64(int fd, void *data, size_t length, off64_t offset) { return pread(fd, data, length, offset); }
 
+static int write_fails(void) {
+    if (!control) return 0;
+    wait_for_disk();
+    count_write();
+    if (!control->writes_fail) return 0;
+    errno = ENOSPC;
+    return 1;
+}
+
 /* The node's log is on another disk. Tokio wakes a thread that waits for sockets by writing a counter. */
 ssize_t write(int fd, const void *data, size_t length) {
     if (!real_syscall) find_real();
     struct stat file;
     int is_troubled = control && (control->disk_hangs || control->writes_fail || control->power_fails_at);
-    if (is_troubled && fd > STDERR_FILENO && fd != journal_fd() && !fstat(fd, &file) && S_ISREG(file.st_mode)) {
-        wait_for_disk();
-        count_write();
-        if (control->writes_fail) {
-            errno = ENOSPC;
-            return -1;
-        }
-    }
+    int is_data = is_troubled && fd > STDERR_FILENO && fd != journal_fd() && !fstat(fd, &file) && S_ISREG(file.st_mode);
+    if (is_data && write_fails()) return -1;
     ssize_t result = real_syscall(SYS_write, fd, data, length);
     if (length == sizeof(uint64_t)) stall();
     return result;

@@ -84,14 +84,13 @@ async fn a_wiped_disk_under_a_known_id_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_has_lost_a_wal_file_in_the_middle_is_refused() {
+async fn a_disk_that_has_lost_a_log_file_in_the_middle_is_refused() {
     let mut cluster = Cluster::start_with(1, enabled()).await;
     let etcd = EtcdClient::new(&cluster.addrs(1).client);
-    let database = cluster.node(1).data_dir().join("db");
-    let middle = soon("RocksDB has three WAL files", async || {
+    let log = cluster.node(1).data_dir().join("db/raft-log");
+    let middle = soon("the Raft log has three files", async || {
         etcd.put("key", vec![7; 1 << 20], 0).await.ok()?;
-        let mut files = Vec::from_iter(fs::read_dir(&database).unwrap().map(|entry| entry.unwrap().path()));
-        files.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
+        let mut files = Vec::from_iter(fs::read_dir(&log).ok()?.map(|entry| entry.unwrap().path()));
         files.sort();
         (files.len() >= 3).then(|| files[files.len() - 2].clone())
     })
@@ -100,8 +99,8 @@ async fn a_disk_that_has_lost_a_wal_file_in_the_middle_is_refused() {
     cluster.kill_all();
     fs::File::options().write(true).truncate(true).open(middle).unwrap();
     cluster.start_all();
-    assert!(!cluster.node(1).wait_exit(EXIT_TIMEOUT).success());
-    assert!(!cluster.log_of(1).contains("panicked"));
+    assert_eq!(cluster.node(1).wait_exit(EXIT_TIMEOUT).code(), Some(3));
+    assert!(cluster.log_of(1).contains("has lost its end"), "{}", cluster.log_of(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -16,9 +17,9 @@ use crate::failpoint;
 use crate::injected_bug;
 use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 use crate::machine::Machine;
+use crate::offload::blocking;
 use crate::snapshot::{SnapshotData, SnapshotHeader};
 use crate::storage::engine::Engine;
-use crate::storage::wal::WalSyncer;
 use crate::system::{self, Alarm};
 use crate::types::{LogId, TypeConfig};
 
@@ -49,7 +50,6 @@ pub(crate) struct SharedState<M: Machine> {
     pub all_events: broadcast::Sender<Arc<AppliedEvents<M::Event>>>,
     /// See [`SharedState::visible_index`].
     visible_index: AtomicU64,
-    wal: WalSyncer,
     pub(super) snapshot_dir: PathBuf,
     /// The previous rows while a snapshot replaces them. Readers neither see a half-installed state nor wait for it.
     old_rows: RwLock<Option<Arc<dyn Read>>>,
@@ -62,6 +62,8 @@ pub(crate) struct SharedState<M: Machine> {
     checkpoints: Mutex<VecDeque<(u64, StateHash)>>,
     mismatch_index: Mutex<Option<u64>>,
     is_suspect: AtomicBool,
+    /// The time spent on entries since the last [`SharedState::flush`].
+    replay_time: Mutex<Duration>,
     /// The time for executing and writing each batch of entries.
     pub apply_seconds: Histogram,
 }
@@ -116,7 +118,6 @@ impl Read for StateView {
 impl<M: Machine> SharedState<M> {
     pub(super) fn new(
         engine: Arc<dyn Engine>,
-        wal: WalSyncer,
         snapshot_dir: PathBuf,
         machine: M,
         position: &AppliedPosition,
@@ -129,7 +130,6 @@ impl<M: Machine> SharedState<M> {
             events: broadcast::Sender::new(EVENTS_MAX),
             all_events: broadcast::Sender::new(EVENTS_MAX),
             visible_index: AtomicU64::new(position.index()),
-            wal,
             snapshot_dir,
             old_rows: RwLock::new(None),
             generation: AtomicU64::new(0),
@@ -139,6 +139,7 @@ impl<M: Machine> SharedState<M> {
             checkpoints: Mutex::new(VecDeque::with_capacity(CHECKPOINTS_MAX)),
             mismatch_index: Mutex::new(None),
             is_suspect: AtomicBool::new(false),
+            replay_time: Mutex::default(),
             apply_seconds: Histogram::new(exponential_buckets(125e-7, 2.0, 20)),
         };
         shared.record_hash(position);
@@ -181,7 +182,7 @@ impl<M: Machine> SharedState<M> {
         if old_rows.is_some() || self.generation() != generation {
             return Ok(false);
         }
-        self.engine.write(batch)?;
+        self.engine.write_unlogged(batch)?;
         Ok(true)
     }
 
@@ -195,14 +196,29 @@ impl<M: Machine> SharedState<M> {
         self.visible_index.fetch_max(applied.map_or(0, |id| id.index()), Ordering::SeqCst);
     }
 
-    /// Syncs the engine and pins a Raft snapshot of the current state. Entries applied between the two steps may be
-    /// unsynced here, but they are committed, and so durable on a quorum.
+    /// Flushes the state, so that a restart need not execute the entries so far again.
+    pub async fn flush(&self) -> io::Result<()> {
+        *self.replay_time.lock() = Duration::ZERO;
+        let engine = self.engine.clone();
+        blocking(move || engine.flush()).await
+    }
+
+    /// Returns an upper bound of the time for which a restart would execute entries again.
+    pub fn replay_time(&self) -> Duration {
+        *self.replay_time.lock()
+    }
+
+    pub(super) fn record_apply(&self, elapsed: Duration) {
+        self.apply_seconds.observe(elapsed.as_secs_f64());
+        *self.replay_time.lock() += elapsed;
+    }
+
+    /// Pins a Raft snapshot of the current state. Its entries are committed, and so durable on a quorum.
     pub async fn snapshot(&self) -> io::Result<Snapshot> {
-        self.wal.barrier().await?;
         let view = self.view();
         let mut header = SnapshotHeader::from_view(&view)?;
         if injected_bug::is_active("snapshot-late-metadata") {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
             header.last_log_id = self.view().position()?.applied;
         }
         let meta = header.meta();

@@ -1,9 +1,9 @@
 //! Implements `RaftStateMachine`: applies batches, publishes events after the write, then replies to the proposers.
 //! Also builds and installs snapshots.
 //!
-//! Apply does not fsync. Every applied entry is durable in a quorum's logs, and the applied position is written
-//! atomically with the rows. A Raft log purge always follows that write in RocksDB's WAL. So a crash merely causes some
-//! entries to be applied again, with exactly the same result.
+//! Apply writes to memory alone. Every applied entry is durable in a quorum's logs, and the applied position is written
+//! atomically with the rows. The Raft log is purged only up to a snapshot, which is flushed. So a crash merely causes
+//! some entries to be applied again, with exactly the same result.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,7 +25,6 @@ use crate::machine::{ApplyContext, Machine};
 use crate::offload::run_blocking;
 use crate::snapshot::{self, SnapshotData};
 use crate::storage::engine::Engine;
-use crate::storage::wal::WalSyncer;
 use crate::system::{self, FIRST_APPLY_VERSION, SystemCommand};
 use crate::types::{
     CommandKind, EntryOutcome, LogCommand, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig,
@@ -54,12 +53,12 @@ pub struct StateStore<M: Machine> {
 
 impl<M: Machine> StateStore<M> {
     /// Opens the state, and finishes any snapshot installation that a crash interrupted.
-    pub fn open(engine: Arc<dyn Engine>, wal: WalSyncer, snapshot_dir: PathBuf, machine: M) -> io::Result<Self> {
+    pub fn open(engine: Arc<dyn Engine>, snapshot_dir: PathBuf, machine: M) -> io::Result<Self> {
         snapshot::resume_install(engine.as_ref(), &snapshot_dir)?;
         check_apply_version::<M>(engine.as_ref())?;
         let position = AppliedPosition::read(engine.as_ref())?;
         machine.on_restore(engine.as_ref())?;
-        let shared = SharedState::new(engine, wal, snapshot_dir, machine, &position)?;
+        let shared = SharedState::new(engine, snapshot_dir, machine, &position)?;
         Ok(StateStore { shared: Arc::new(shared), position, cache: RowCache::default() })
     }
 
@@ -84,8 +83,9 @@ impl<M: Machine> StateStore<M> {
         let mut entries = entries.into_iter().peekable();
         while entries.peek().is_some() {
             let started = Instant::now();
-            self.apply_chunk(&mut entries)?;
-            self.shared.apply_seconds.observe(started.elapsed().as_secs_f64());
+            // After an error the cache may be ahead of the engine.
+            self.apply_chunk(&mut entries).inspect_err(|_| self.cache = RowCache::default())?;
+            self.shared.record_apply(started.elapsed());
         }
         Ok(())
     }
@@ -114,9 +114,7 @@ impl<M: Machine> StateStore<M> {
     /// Applies entries until their rows and replies fill one write.
     fn apply_chunk(&mut self, entries: &mut impl Iterator<Item = EntryResponder<TypeConfig>>) -> io::Result<()> {
         let shared = self.shared.clone();
-        // After an error the cache is dropped, because it may be ahead of the engine.
-        let cache = std::mem::take(&mut self.cache);
-        let rows = cache.reader(shared.engine.as_ref());
+        let rows = self.cache.reader(shared.engine.as_ref());
         let mut txn = Txn::new(&rows);
         let mut next = self.position.clone();
         let mut entry_events = Vec::new();
@@ -142,12 +140,11 @@ impl<M: Machine> StateStore<M> {
         if txn.is_suspect() {
             shared.mark_suspect();
         }
-        let batch = self.build_batch(txn, &cache, &mut next)?;
+        let batch = self.build_batch(txn, &mut next)?;
         let system_changed = batch.ops.iter().any(|(space, _, _)| *space == Space::SYSTEM);
         failpoint::point("apply.before_write");
         shared.advance_visible_index(next.applied);
-        shared.engine.write(batch)?;
-        self.cache = cache;
+        shared.engine.write_unlogged(batch)?;
         failpoint::point("apply.after_write");
         if system_changed {
             *shared.system.write() = SystemState::read(shared.engine.as_ref())?;
@@ -162,34 +159,20 @@ impl<M: Machine> StateStore<M> {
     }
 
     /// Returns the changed rows with the resulting hash and position, and records them in the cache.
-    fn build_batch(&self, txn: Txn<'_>, cache: &RowCache, next: &mut AppliedPosition) -> io::Result<Batch> {
+    fn build_batch(&self, txn: Txn<'_>, next: &mut AppliedPosition) -> io::Result<Batch> {
         let mut batch = Batch::default();
         for (space, key, value) in txn.into_rows().into_ops() {
-            if !space.is_hashed() {
-                batch.ops.push((space, key, value));
-                continue;
-            }
-            let old = cache.replace(self.shared.engine.as_ref(), space, &key, value.as_deref())?;
-            if old == value {
-                continue;
-            }
-            if let Some(old) = &old {
-                next.hash.remove(space, &key, old);
-            }
-            if let Some(value) = &value {
-                next.hash.add(space, &key, value);
+            if space.is_hashed() {
+                let [old, new] = self.cache.replace(self.shared.engine.as_ref(), space, &key, value.as_deref())?;
+                if old == new {
+                    continue;
+                }
+                next.hash.replace(old, new);
             }
             batch.ops.push((space, key, value));
         }
         next.put_changes(&self.position, &mut batch)?;
         Ok(batch)
-    }
-}
-
-fn payload_size(entry: &LogEntry) -> usize {
-    match &entry.payload {
-        Payload::Normal(command) => command.data.len(),
-        Payload::Blank | Payload::Membership(_) => 0,
     }
 }
 
@@ -340,7 +323,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 // Every node ends a batch here, so that the hashes can be compared.
                 self.shared.add_checkpoint(entry.0.index().saturating_sub(1), self.position.hash);
             }
-            bytes += payload_size(&entry.0);
+            bytes += codec::entry_bytes(&entry.0);
             batch.push(entry);
         }
         self.apply_batch(batch, bytes)
@@ -375,6 +358,8 @@ impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let snapshot = self.shared.snapshot().await?;
+        // Raft may now purge the entries.
+        self.shared.flush().await?;
         let mut latest = self.shared.last_snapshot.lock();
         // A newer snapshot may have been installed in the meantime.
         if latest.as_ref().is_none_or(|latest| latest.meta.last_log_id <= snapshot.meta.last_log_id) {

@@ -83,6 +83,10 @@ impl<M: Machine> Joiner<M> {
 
     /// Lets the leader promote this node to voter, and waits until it has. Call this once the node is ready to serve.
     pub async fn wait_for_promotion(&self, on_wait: impl Fn(&str)) -> io::Result<()> {
+        // Without its ticket, a restarted node serves whatever state it finds.
+        if self.node.has_join_ticket()? {
+            self.node.shared.flush().await?;
+        }
         let engine = self.node.shared.engine.clone();
         blocking(move || disk::delete_ticket(engine.as_ref())).await?;
         while self.enrolment()?.awaits_vote {

@@ -108,6 +108,10 @@ impl HostConfig {
         self.apply_version_max.map_or(supported, |max| supported.min(max))
     }
 
+    pub(crate) fn db_dir(&self) -> PathBuf {
+        self.data_dir.join("db")
+    }
+
     pub(crate) fn snapshot_dir(&self) -> PathBuf {
         self.data_dir.join("snapshots")
     }
@@ -144,7 +148,7 @@ impl HostConfig {
             quorum_loss_probe_interval: Some(self.quorum_loss_probe_ms),
             enable_elect: may_elect,
             enable_pre_vote: Some(true),
-            // Unsound with unsynced apply: a restarted leader must learn the commit index from an election.
+            // The stored commit index may lag, so a restarted leader must learn it from an election.
             enable_leader_restore: Some(false),
             // The host transfers leadership itself, so that it can wait for a successor that has the whole log.
             removed_leader_step_down: StepDownPolicy::Never,

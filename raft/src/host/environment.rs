@@ -24,7 +24,7 @@ pub struct HostEnvironment {
 impl HostEnvironment {
     /// Returns the environment of this machine: RocksDB in the configured directory and the kernel's clocks.
     pub(super) fn system(config: &HostConfig, dial: Dialer) -> std::io::Result<Self> {
-        let engine = Arc::new(RocksEngine::open(&config.data_dir.join("db"), config.budget)?);
+        let engine = Arc::new(RocksEngine::open(&config.db_dir(), config.budget)?);
         Ok(HostEnvironment { engine, sync_mode: SyncMode::Thread, dial, offsets: clock::offsets })
     }
 }

@@ -55,7 +55,7 @@ impl<M: Machine> RaftNode<M> {
     /// Stops this node if a read has hit corrupt data. The disk is not marked as unusable: it may hold the only copy,
     /// and the next read of that data detects the corruption again.
     pub(super) fn check_damage(&self) {
-        if let Some(damage) = self.shared.engine.damage() {
+        if let Some(damage) = self.log.damage() {
             let reason = format!(
                 "the disk does not return the data that was written ({damage}). Start a node on an empty directory \
                  under a new node id and run `roostctl member replace`"
@@ -68,7 +68,7 @@ impl<M: Machine> RaftNode<M> {
     /// restart builds them all again.
     pub(super) fn check_reads(&self) {
         // Damage is recorded before the failed read, and must decide how the node ends.
-        let failed_read = self.shared.engine.failed_read();
+        let failed_read = self.log.failed_read();
         self.check_damage();
         if let Some(error) = failed_read {
             self.fail(&format!("the tables could not be read: {error}"));

@@ -18,12 +18,15 @@ use super::propose::Proposer;
 use super::warnings::WarningLimiter;
 use crate::machine::Machine;
 use crate::offload::blocking;
+use crate::storage::marker;
 use crate::system::{Alarm, AlarmKind, SystemCommand};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The log is purged in steps of at least this many entries or bytes, because an entry holds one command or many.
 const PURGE_STEP: u64 = 1_000;
 const PURGE_STEP_BYTES: u64 = 1 << 20;
+/// How long a restart after a crash may execute entries again.
+const REPLAY_TIME_MAX: Duration = Duration::from_secs(2);
 /// How often a paused node re-raises its alarm, since it cannot see whether the alarm is active.
 const ALARM_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -52,6 +55,8 @@ pub(super) async fn run<M: Machine>(task: Housekeeping<M>) {
         for result in [
             task.check_ballast(),
             task.resign_if_low_on_disk().await,
+            task.upgrade_disk().await,
+            task.limit_replay().await,
             task.compact_log().await,
             task.node.check_removals(&mut members),
         ] {
@@ -101,6 +106,23 @@ impl<M: Machine> Housekeeping<M> {
     fn check_ballast(&self) -> io::Result<()> {
         let needs_space = self.disk.guard().state()?.free < self.node.config.min_free_bytes / 4;
         if needs_space { self.disk.guard().drop_ballast() } else { self.disk.guard().ensure_ballast() }
+    }
+
+    /// Moves the Raft log to files, once no release that knows none can run in this cluster.
+    async fn upgrade_disk(&self) -> io::Result<()> {
+        let is_allowed = self.node.shared.system().apply_version >= M::LOG_FILES_VERSION;
+        let has_joined = self.node.cluster_id().is_some() && self.node.log.vote().is_some();
+        if is_allowed && has_joined && !self.node.log.uses_files() {
+            let engine = self.node.shared.engine.clone();
+            blocking(move || marker::upgrade_format(engine.as_ref())).await?;
+            self.node.log.use_files();
+        }
+        Ok(())
+    }
+
+    /// The engine flushes by size, but slow commands may write little.
+    async fn limit_replay(&self) -> io::Result<()> {
+        if self.node.shared.replay_time() > REPLAY_TIME_MAX { self.node.shared.flush().await } else { Ok(()) }
     }
 
     async fn compact_log(&self) -> io::Result<()> {

@@ -28,7 +28,7 @@ pub struct LogLine {
 }
 
 impl<M: Machine> RaftNode<M> {
-    /// Pins the current state, after syncing it, to be written as a snapshot file.
+    /// Pins the current state, to be written as a snapshot file.
     pub async fn pin_snapshot(&self) -> std::io::Result<(SnapshotHeader, SnapshotData)> {
         let snapshot = self.shared.snapshot().await?;
         let header = match &snapshot.snapshot {

@@ -54,9 +54,12 @@ impl<M: Machine> OpenedDisk<M> {
             return Err(LogOpenError::NoMark.into());
         }
         let wal = WalSyncer::start_with(sync_mode, engine.clone(), &watermark_path)?;
-        let log = LogStore::open(engine.clone(), wal.clone())?;
+        let log = LogStore::open(engine.clone(), wal.clone(), &config.db_dir())?;
         remove_partial_snapshots(&config.snapshot_dir())?;
-        let store = StateStore::open(engine.clone(), wal.clone(), config.snapshot_dir(), machine)?;
+        let store = StateStore::open(engine.clone(), config.snapshot_dir(), machine)?;
+        if AppliedPosition::read(engine.as_ref())?.applied < log.purged() {
+            return Err(damage_error("the state is older than the start of the Raft log".to_owned()).into());
+        }
         let mut row_check = RowCheck::new(store.shared().view(), &log);
         if let CheckStatus::Damaged(reason) = row_check.run_at_startup()? {
             marker::mark_unusable(engine.as_ref(), reason)?;
@@ -83,7 +86,7 @@ fn purge_inherited_log(engine: &dyn Engine, log: &LogStore) -> io::Result<()> {
     engine.write(batch)
 }
 
-/// Converts a Raft startup failure. It consults the engine, because Raft's error hides whether the disk is damaged.
-pub(super) fn start_error(engine: &dyn Engine, error: &dyn std::error::Error) -> HostStartError {
-    engine.damage().map_or_else(|| HostStartError::Raft(error.to_string()), |damage| damage_error(damage).into())
+/// Converts a Raft startup failure. It consults the storage, because Raft's error hides whether the disk is damaged.
+pub(super) fn start_error(log: &LogStore, error: &dyn std::error::Error) -> HostStartError {
+    log.damage().map_or_else(|| HostStartError::Raft(error.to_string()), |damage| damage_error(damage).into())
 }

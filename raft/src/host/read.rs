@@ -1,7 +1,9 @@
 //! Linearizable reads on any node: request the read index from the leader, then wait until it is applied.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
@@ -12,6 +14,7 @@ use crate::error::ReadError;
 use crate::injected_bug;
 use crate::machine::Machine;
 use crate::network::proto::ReadIndexRequest;
+use crate::types::{NodeId, Vote};
 
 /// Held while a follower's read-index request is in flight. All callers that wait for the request share its result.
 pub(super) type RequestLock = tokio::sync::Mutex<()>;
@@ -76,24 +79,53 @@ impl<M: Machine> Reader<M> {
 
     /// Like [`Self::confirm_read`], but for a peer, which is also sent the commit index immediately. Local readers may
     /// have seen rows that are written but not yet marked as applied, so later reads on peers must see them too.
-    pub(crate) async fn confirm_peer_read(&self) -> Result<ReadIndex, ReadError> {
-        let read = self.confirm_read().await?;
+    pub(crate) async fn confirm_peer_read(&self, peer: NodeId, term: u64) -> Result<ReadIndex, ReadError> {
+        let read = match self.index_by_peer(peer, term) {
+            Some(index) => ReadIndex { term, index },
+            None => self.confirm_read().await?,
+        };
         let index = read.index.max(self.node.shared.visible_index());
         self.node.transport.commits().expedite(index);
         Ok(ReadIndex { index, ..read })
     }
 
-    /// Like [`Self::confirm_read`], but uses the lease to skip the round trip to the Raft task. This is safe
-    /// because the leader applies its writes before acknowledging them, peers only apply up to the commit index that
-    /// they were sent, and writes of earlier leaders precede this term's first entry. The lease proves that no other
-    /// leader existed until after this check.
+    /// Like [`Self::confirm_read`], but uses the lease to skip the round trip to the Raft task. The lease proves that no
+    /// other leader existed until after this check.
     fn index_by_lease(&self, term: u64) -> Option<u64> {
-        let applied = (*self.node.shared.applied.borrow())?;
-        if **applied.committed_leader_id() != term {
-            return None;
-        }
-        let index = applied.index().max(self.node.transport.commits().announced());
+        let index = self.acknowledged_index(term)?;
         self.node.leader_checks.holds_lease(term).then_some(index)
+    }
+
+    /// Like [`Self::confirm_read`], but needs no heartbeats if this node and the peer are a quorum. Neither had voted
+    /// beyond `term` when the peer's reads began, so no later leader existed then. This involves no clock.
+    fn index_by_peer(&self, peer: NodeId, term: u64) -> Option<u64> {
+        let index = self.acknowledged_index(term)?;
+        let is_own_vote = self.node.log.vote()? == Vote::new_committed(term, self.node.node_id());
+        // The peer also learns from the reply whether the leader can commit.
+        (is_own_vote && self.leads_quorum_with(peer, term) && self.node.leader_checks.has_quorum()).then_some(index)
+    }
+
+    fn leads_quorum_with(&self, peer: NodeId, term: u64) -> bool {
+        let (is_leader, membership) = {
+            let metrics = self.node.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            // A restarted leader still has its vote, but has not applied all that it acknowledged.
+            (metrics.state.is_leader() && metrics.current_term == term, metrics.membership_config.clone())
+        };
+        // The metrics lag behind the log.
+        let is_current = membership.log_id().is_some_and(|id| id.index() >= self.node.log.last_membership_index());
+        let pair = BTreeSet::from([self.node.node_id(), peer]);
+        let is_majority = |voters: &BTreeSet<NodeId>| voters.intersection(&pair).count() > voters.len() / 2;
+        is_leader && is_current && membership.get_joint_config().iter().all(is_majority)
+    }
+
+    /// Returns an index that covers all that a client may have seen, if this node leads `term` and no later leader
+    /// exists. The leader applies its writes before acknowledging them, peers only apply up to the commit index that
+    /// they were sent, and writes of earlier leaders precede this term's first entry.
+    fn acknowledged_index(&self, term: u64) -> Option<u64> {
+        let applied = (*self.node.shared.applied.borrow())?;
+        let index = applied.index().max(self.node.transport.commits().announced());
+        (**applied.committed_leader_id() == term).then_some(index)
     }
 
     async fn read_index(&self) -> Result<u64, ReadError> {
@@ -124,7 +156,7 @@ impl<M: Machine> Reader<M> {
         let member = self.node.member(leader).ok_or(ReadError::NoLeader)?;
         let client = self.node.transport.client(leader, &member);
         let mut rpc = client.rpc().map_err(|_| ReadError::NoLeader)?;
-        match rpc.read_index(client.sign_with_timeout(ReadIndexRequest {})).await {
+        match rpc.read_index(client.sign_with_timeout(ReadIndexRequest { term: self.node.log.term() })).await {
             Ok(reply) => Ok(reply.into_inner().index),
             Err(status) if status.code() == Code::Unavailable => Err(ReadError::NotLeader),
             Err(_) => Err(ReadError::NoQuorum),

@@ -1,7 +1,7 @@
 //! Scrubs the disk: reads all rows at startup and then periodically.
 //!
 //! The state hash is a running sum, so it does not change when the disk loses rows. This check recomputes it. Unhashed
-//! rows and the Raft log are merely read, which makes the engine verify their checksums.
+//! rows and the Raft log are merely read, which verifies their checksums.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -18,6 +18,7 @@ use crate::kv::{KeyRange, Read, Space};
 use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::offload::blocking;
+use crate::storage::log_files::LogFiles;
 
 /// How long the check may delay startup. A small state is verified completely within this time.
 const STARTUP_BUDGET: Duration = Duration::from_millis(50);
@@ -50,6 +51,11 @@ pub(super) struct RowCheck {
     last_key: Option<Vec<u8>>,
     /// The index of the last purged Raft log entry. The check skips the log up to it.
     purged: Option<u64>,
+    files: Arc<LogFiles>,
+    /// The first entry in the files that is still to be read, once all spaces are done.
+    next_index: u64,
+    /// Where the Raft log ended when the pass began. It may grow faster than it is read.
+    end_index: u64,
     hash: StateHash,
     status: CheckStatus,
 }
@@ -62,6 +68,9 @@ impl RowCheck {
             space_index: 0,
             last_key: None,
             purged,
+            files: log.files().clone(),
+            next_index: purged.map_or(0, |index| index + 1),
+            end_index: log.last().map_or(0, |id| id.index() + 1),
             hash: StateHash::default(),
             status: CheckStatus::Running,
         }
@@ -81,17 +90,24 @@ impl RowCheck {
     }
 
     fn step(&mut self) -> io::Result<()> {
-        let Some(space) = SPACES.get(self.space_index).copied() else { return Ok(()) };
+        let Some(space) = SPACES.get(self.space_index).copied() else { return self.read_segment() };
         self.last_key = self.read_chunk(space)?;
         if self.last_key.is_some() {
             return Ok(());
         }
         self.space_index += 1;
         match SPACES.get(self.space_index) {
-            None => self.status = CheckStatus::Finished,
             Some(next) if space.is_hashed() && !next.is_hashed() => self.status = self.verify_hash()?,
             Some(&Space::LOG) => self.last_key = self.purged.map(|index| log_key(index).to_vec()),
-            Some(_) => {}
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+
+    fn read_segment(&mut self) -> io::Result<()> {
+        match self.files.verify_from(self.next_index)?.filter(|next| *next < self.end_index) {
+            Some(next) => self.next_index = next,
+            None => self.status = CheckStatus::Finished,
         }
         Ok(())
     }

@@ -126,7 +126,7 @@ impl<M: Machine> Host<M> {
         let options = Arc::new(config.to_openraft(pristine)?);
         let last_lease = log.swap_lease(lease)?;
         let raft = openraft::Raft::new(config.node_id, options, transport.clone(), log.clone(), store).await;
-        let raft = raft.map_err(|error| open_disk::start_error(engine.as_ref(), &error))?;
+        let raft = raft.map_err(|error| open_disk::start_error(&log, &error))?;
         let (leadership, leader_changes) = publish_leadership(&raft);
         let detector = SuspendDetector::new(lease, config.trust_clock.then_some(offsets));
         let node = Arc::new(RaftNode {
@@ -203,7 +203,7 @@ impl<M: Machine> Host<M> {
         &self.handle
     }
 
-    /// Stops Raft and syncs the log. Transfer leadership first, so that clients do not notice the stop.
+    /// Stops Raft and syncs the disk. Transfer leadership first, so that clients do not notice the stop.
     pub async fn stop(&self) {
         self.stop_raft().await;
         let runtime = self.runtime.lock().take();
@@ -221,6 +221,9 @@ impl<M: Machine> Host<M> {
             let _ = node.raft.shutdown().await;
             // A failed sync aborts the process.
             let _ = node.wal.barrier().await;
+            if let Err(error) = node.shared.flush().await {
+                tracing::warn!(%error, "could not flush the state; the next start executes its entries again");
+            }
         });
         let _ = tokio::time::timeout(STOP_TIMEOUT, task).await;
     }

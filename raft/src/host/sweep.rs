@@ -1,7 +1,7 @@
 //! Runs the state machine's [`RowSweeper`], which deletes dead (no longer readable) rows concurrently with apply.
 //!
-//! The deletions are ordinary writes, so a view that was pinned earlier keeps the rows. In the write-ahead log they
-//! follow the entries that made the rows dead, so they survive a crash only if those entries do.
+//! The deletions are ordinary writes, so a view that was pinned earlier keeps the rows. They follow the writes
+//! that made the rows dead, so they survive a crash only if those do.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::node::RaftNode;
 use crate::apply::SharedState;
-use crate::kv::{Batch, Space};
 use crate::machine::{Machine, RowSweeper};
 use crate::offload::blocking;
 use crate::system;
@@ -57,7 +56,7 @@ pub(super) async fn run<M: Machine>(sweeps: Arc<Sweeps<M>>) {
 
 /// Sweeps until a snapshot is installed, which may contain dead rows in ranges that this sweeper has already passed.
 async fn sweep<M: Machine>(sweeps: &Sweeps<M>, sweeper: Box<dyn RowSweeper>) -> io::Result<()> {
-    let mut sweep = Sweep { sweeper, generation: sweeps.node.shared.generation(), unflushed: Vec::new() };
+    let mut sweep = Sweep { sweeper, generation: sweeps.node.shared.generation(), has_deleted_ranges: false };
     loop {
         let shared = sweeps.node.shared.clone();
         let started = Instant::now();
@@ -90,8 +89,8 @@ enum RoundOutcome {
 struct Sweep {
     sweeper: Box<dyn RowSweeper>,
     generation: u64,
-    /// The spaces whose range tombstones may still be only in a memtable.
-    unflushed: Vec<Space>,
+    /// Whether range tombstones may still be only in a memtable.
+    has_deleted_ranges: bool,
 }
 
 impl Sweep {
@@ -105,7 +104,7 @@ impl Sweep {
         let batches = steps.take(STEPS_PER_ROUND).collect::<io::Result<Vec<_>>>()?;
         let has_more = batches.len() == STEPS_PER_ROUND;
         for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
-            self.track_range_deletes(&batch);
+            self.has_deleted_ranges |= !batch.range_deletes.is_empty();
             if !shared.delete_dead_rows(batch, self.generation)? {
                 return Ok(RoundOutcome::SnapshotInstalled);
             }
@@ -114,15 +113,9 @@ impl Sweep {
             return Ok(RoundOutcome::More);
         }
         // A few range tombstones never fill a memtable, so without a flush an idle or full node would free no space.
-        self.unflushed.drain(..).try_for_each(|space| shared.engine.flush(space))?;
-        Ok(RoundOutcome::Done)
-    }
-
-    fn track_range_deletes(&mut self, batch: &Batch) {
-        for (space, ..) in &batch.range_deletes {
-            if !self.unflushed.contains(space) {
-                self.unflushed.push(*space);
-            }
+        if std::mem::take(&mut self.has_deleted_ranges) {
+            shared.engine.flush()?;
         }
+        Ok(RoundOutcome::Done)
     }
 }

@@ -9,7 +9,7 @@ use crate::error::HostStartError;
 use crate::kv::{Batch, Read, Space};
 use crate::random;
 use crate::storage::engine::Engine;
-use crate::storage::marker::{ClusterId, DiskError, DiskMarker, FORMAT};
+use crate::storage::marker::{ClusterId, DiskError, DiskMarker, FIRST_FORMAT};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
 use crate::types::NodeId;
 
@@ -58,7 +58,7 @@ impl JoinDisk {
 
     pub(super) fn store_identity(&self, identity: &MemberIdentity, incarnation: u64) -> io::Result<()> {
         self.store(FOUNDERS_KEY, codec::encode(&identity.founders)?)?;
-        DiskMarker { format: FORMAT, node_id: identity.node, incarnation, cluster_id: Some(identity.cluster) }
+        DiskMarker { format: FIRST_FORMAT, node_id: identity.node, incarnation, cluster_id: Some(identity.cluster) }
             .store(&self.engine)
     }
 

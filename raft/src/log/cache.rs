@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::types::LogEntry;
 
 /// Maximum encoded size of the cached entries.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 4 << 20;
 /// Maximum number of cached entries.
 const ENTRIES_MAX: usize = 4096;
 

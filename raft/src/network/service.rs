@@ -140,8 +140,8 @@ impl<M: Machine> Peer for PeerService<M> {
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {
-        self.check(request.metadata(), false)?;
-        let read = self.reader.confirm_peer_read().await;
+        let caller = self.check(request.metadata(), false)?;
+        let read = self.reader.confirm_peer_read(caller.node_id, request.get_ref().term).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ReadIndexReply { index: read.index, term: read.term }))
     }

@@ -65,7 +65,7 @@ fn replace_rows(engine: &dyn Engine, file: &SnapshotFile) -> io::Result<()> {
     for space in SPACES.iter().filter(|space| **space != Space::SYSTEM) {
         batch.clear_all(*space);
     }
-    engine.write(batch)?;
+    engine.write_unlogged(batch)?;
     failpoint::point("install.cleared");
     // The few system rows identify the members and are read constantly, so the last batch replaces them atomically.
     let mut last_batch = Batch::default();
@@ -77,7 +77,7 @@ fn replace_rows(engine: &dyn Engine, file: &SnapshotFile) -> io::Result<()> {
             let batch = if space == Space::SYSTEM { &mut last_batch } else { &mut batch };
             batch.put(space, key, value);
         }
-        engine.write(batch)?;
+        engine.write_unlogged(batch)?;
         failpoint::point("install.chunk");
     }
     let header = &file.header;
@@ -85,10 +85,10 @@ fn replace_rows(engine: &dyn Engine, file: &SnapshotFile) -> io::Result<()> {
         AppliedPosition { applied: header.last_log_id, membership: header.membership.clone(), hash: header.hash };
     position.put(&mut last_batch)?;
     last_batch.delete(Space::META, INSTALLING_KEY);
-    engine.write(last_batch)?;
+    engine.write_unlogged(last_batch)?;
     failpoint::point("install.written");
     // The file is the only copy until the rows are durable.
-    engine.sync()?;
+    engine.flush()?;
     failpoint::point("install.synced");
     std::fs::remove_file(&file.path)
 }

@@ -39,6 +39,9 @@ pub(super) fn read_error(file: &Path, error: io::Error) -> io::Error {
     if Errno::from_io_error(&error).is_some_and(|errno| UNREADABLE.contains(&errno)) {
         return damage_error(format!("While reading file {}: {error}", file.display()));
     }
+    if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) {
+        return damage_error(format!("{} is lost or too short: {error}", file.display()));
+    }
     error
 }
 
@@ -95,7 +98,7 @@ fn strerror(errno: Errno) -> String {
 
 /// The first errors that an open database has hit.
 #[derive(Default)]
-pub(super) struct FirstErrors {
+pub(crate) struct FirstErrors {
     pub damage: OnceLock<String>,
     pub failed_read: OnceLock<String>,
 }
@@ -103,26 +106,29 @@ pub(super) struct FirstErrors {
 impl FirstErrors {
     /// Converts a RocksDB error, and remembers it if it is the first corruption error.
     pub fn record(&self, error: &rocksdb::Error) -> io::Error {
-        let error = from_rocksdb(error.as_ref());
-        if is_damage(&error) {
-            self.damage.get_or_init(|| error.to_string());
-        }
-        error
+        self.record_if_damage(from_rocksdb(error.as_ref()))
     }
 
     pub fn record_read(&self, error: &rocksdb::Error) -> io::Error {
-        let error = self.record(error);
-        self.note_failed_read(&error);
+        self.record_failed_read(from_rocksdb(error.as_ref()))
+    }
+
+    pub fn record_failed_read(&self, error: io::Error) -> io::Error {
+        let error = self.record_if_damage(error);
+        self.failed_read.get_or_init(|| error.to_string());
         error
     }
 
     /// Fails if a test wants this read to fail.
     pub fn probe_read(&self) -> io::Result<()> {
-        failpoint::probe(failpoint::Step::ReadTables).inspect_err(|error| self.note_failed_read(error))
+        failpoint::probe(failpoint::Step::ReadTables).map_err(|error| self.record_failed_read(error))
     }
 
-    fn note_failed_read(&self, error: &io::Error) {
-        self.failed_read.get_or_init(|| error.to_string());
+    fn record_if_damage(&self, error: io::Error) -> io::Error {
+        if is_damage(&error) {
+            self.damage.get_or_init(|| error.to_string());
+        }
+        error
     }
 }
 

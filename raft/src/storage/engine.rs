@@ -1,5 +1,5 @@
-//! The storage engine interface. A single write-ahead log orders all writes: if a write survives a crash, so do all
-//! earlier ones. Only [`Engine::sync`] makes writes durable.
+//! The storage engine interface. It has two kinds of writes, and keeps the order within each: if a write survives a
+//! crash, so do all earlier ones of its kind. An unlogged write also never outlives an earlier logged one.
 
 use std::io;
 use std::sync::Arc;
@@ -8,23 +8,27 @@ use crate::kv::{Batch, Read, Space};
 
 /// An ordered store of all spaces with atomic batches and consistent views.
 pub trait Engine: Read + 'static {
-    /// Writes a batch atomically, in order, without waiting for the disk.
+    /// Writes a batch atomically, through the write-ahead log, without waiting for the disk.
     fn write(&self, batch: Batch) -> io::Result<()>;
 
-    /// Makes everything written before this call durable.
+    /// Makes all earlier logged writes durable.
     fn sync(&self) -> io::Result<()>;
+
+    /// Writes a batch atomically, to memory alone. This is for rows that a restart can compute again.
+    fn write_unlogged(&self, batch: Batch) -> io::Result<()>;
+
+    /// Makes all earlier writes durable. The engine also does so whenever its buffers are full.
+    fn flush(&self) -> io::Result<()>;
 
     /// Returns a consistent view of this moment, which later writes do not change. Holding it delays compaction.
     fn pin(&self) -> Arc<dyn Read>;
 
     /// Frees the disk space of obsolete rows in `from..=to`. Rows that cannot be dropped cheaply stay until a later
-    /// call. The deletion bypasses the WAL, so the writes that made the rows obsolete are synced first.
+    /// call. The deletion bypasses the WAL, so it syncs first.
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()>;
 
-    /// Starts flushing the space's memtable. Range deletions free no disk space until they are flushed.
-    fn flush(&self, _space: Space) -> io::Result<()> {
-        Ok(())
-    }
+    /// Returns the size of the Raft log's files beside this engine.
+    fn log_segment_bytes(&self) -> u64;
 
     /// Returns the approximate size of a space, on disk and in memory.
     fn size(&self, space: Space) -> u64;

@@ -12,8 +12,10 @@ use crate::kv::{Batch, Read, Space};
 use crate::random;
 use crate::types::NodeId;
 
-/// The on-disk format that this binary reads and writes.
-pub const FORMAT: u32 = 1;
+/// The format of a new disk, which every release opens.
+pub const FIRST_FORMAT: u32 = 1;
+/// The format of a disk that may have files of the Raft log.
+pub const FORMAT: u32 = 2;
 const KEY: &[u8] = b"marker";
 /// Holds the reason why this disk must no longer be used.
 const UNUSABLE_KEY: &[u8] = b"condemned";
@@ -63,7 +65,8 @@ pub struct DiskMarker {
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     #[error(
-        "this disk has format {found}, but this binary reads format {FORMAT}. Run the version of Roost that wrote it"
+        "this disk has format {found}, but this binary reads up to format {FORMAT}. Run the version of Roost that \
+         wrote it"
     )]
     Format { found: u32 },
     #[error(
@@ -97,6 +100,12 @@ pub fn mark_unusable(engine: &dyn Engine, reason: &str) -> io::Result<()> {
     engine.sync()
 }
 
+/// Durably gives a disk the current format. It must belong to a cluster, so that nothing else writes the marker.
+pub(crate) fn upgrade_format(engine: &dyn Engine) -> io::Result<()> {
+    let marker = DiskMarker::read(engine)?.ok_or_else(|| codec::corrupt("the storage marker is missing"))?;
+    DiskMarker { format: FORMAT, ..marker }.store(engine)
+}
+
 impl DiskMarker {
     pub fn read(view: &dyn Read) -> io::Result<Option<Self>> {
         view.get(Space::META, KEY)?.map(|bytes| codec::decode(&bytes)).transpose()
@@ -105,11 +114,12 @@ impl DiskMarker {
     /// Reads the disk's marker, or creates one on an empty disk. Fails if the disk belongs to a different node.
     pub fn open(engine: &dyn Engine, node_id: NodeId) -> Result<Self, DiskError> {
         let Some(marker) = DiskMarker::read(engine)? else {
-            let marker = DiskMarker { format: FORMAT, node_id, incarnation: random::next_u64(), cluster_id: None };
+            let marker =
+                DiskMarker { format: FIRST_FORMAT, node_id, incarnation: random::next_u64(), cluster_id: None };
             marker.store(engine)?;
             return Ok(marker);
         };
-        if marker.format != FORMAT {
+        if !(FIRST_FORMAT..=FORMAT).contains(&marker.format) {
             return Err(DiskError::Format { found: marker.format });
         }
         if marker.node_id != node_id {

@@ -10,6 +10,9 @@ use parking_lot::Mutex;
 use super::engine::Engine;
 use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 
+/// So small that short tests have several segments.
+const SEGMENT_BYTES: u64 = 1 << 10;
+
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
 /// The rows of every space. A copy is cheap: the rows of a space are copied only if they change while a copy exists.
@@ -68,14 +71,21 @@ impl From<Batch> for SharedBatch {
 struct Inner {
     durable: Tables,
     current: Tables,
-    /// The unsynced batches, oldest first.
-    unsynced: VecDeque<SharedBatch>,
+    /// The batches that are not durable, oldest first, and whether each is logged.
+    unsynced: VecDeque<(SharedBatch, bool)>,
 }
 
 impl Inner {
+    fn write(&mut self, batch: Batch, is_logged: bool) -> io::Result<()> {
+        let change = SharedBatch::from(batch);
+        self.current.write(&change)?;
+        self.unsynced.push_back((change, is_logged));
+        Ok(())
+    }
+
     /// Makes the oldest `count` unsynced batches durable.
     fn make_durable(&mut self, count: usize) -> io::Result<()> {
-        for change in self.unsynced.drain(..count) {
+        for (change, _) in self.unsynced.drain(..count) {
             self.durable.write(&change)?;
         }
         Ok(())
@@ -87,12 +97,12 @@ impl Inner {
 pub struct MemEngine(Arc<Mutex<Inner>>);
 
 impl MemEngine {
-    /// Simulates a power loss: everything written since the last sync is lost.
+    /// Simulates a power loss: every write that is not durable is lost.
     pub fn lose_unsynced(&self) {
         self.lose_after(0);
     }
 
-    /// Returns the number of batches written since the last sync.
+    /// Returns the number of batches that are not durable.
     pub fn unsynced(&self) -> usize {
         self.0.lock().unsynced.len()
     }
@@ -143,17 +153,30 @@ impl Read for MemEngine {
 
 impl Engine for MemEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
-        let change = SharedBatch::from(batch);
-        let mut inner = self.0.lock();
-        inner.current.write(&change)?;
-        inner.unsynced.push_back(change);
-        Ok(())
+        self.0.lock().write(batch, true)
     }
 
     fn sync(&self) -> io::Result<()> {
+        let Inner { durable, unsynced, .. } = &mut *self.0.lock();
+        for (change, _) in unsynced.iter().filter(|(_, is_logged)| *is_logged) {
+            durable.write(change)?;
+        }
+        unsynced.retain(|(_, is_logged)| !is_logged);
+        Ok(())
+    }
+
+    fn write_unlogged(&self, batch: Batch) -> io::Result<()> {
+        self.0.lock().write(batch, false)
+    }
+
+    fn flush(&self) -> io::Result<()> {
         let mut inner = self.0.lock();
         let count = inner.unsynced.len();
         inner.make_durable(count)
+    }
+
+    fn log_segment_bytes(&self) -> u64 {
+        SEGMENT_BYTES
     }
 
     fn pin(&self) -> Arc<dyn Read> {

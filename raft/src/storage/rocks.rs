@@ -1,35 +1,39 @@
-//! The engine on RocksDB: one column family for each space, and one write-ahead log.
+//! The engine on RocksDB, with one column family for each space.
 //!
-//! Recovery is point-in-time: a torn WAL tail is truncated, and everything before it is kept. `wal.rs` refuses a disk
-//! on which this removed acknowledged data. Writes are never reordered, because all durability guarantees of this crate
-//! depend on the WAL's order. Writes are buffered in memory until the next sync or until the buffer fills, so a process
-//! crash can lose unsynced writes just as a power loss can.
+//! All families are flushed atomically, so the unlogged rows that survive a crash are those of one moment. Recovery of
+//! the WAL is point-in-time: a torn tail is truncated, and everything before it is kept. `synced.mark` reveals if that
+//! removed acknowledged data. A process crash loses unsynced writes just as a power loss does.
 
+mod reads;
+mod small_tables;
 mod spaces;
 
 use std::io;
-use std::mem::ManuallyDrop;
-use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rocksdb::{
-    BoundColumnFamily, Cache, DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode, FlushOptions,
-    LruCacheOptions, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteBufferManager,
-    WriteOptions,
+    Cache, ColumnFamily, DBRecoveryMode, DBWithThreadMode, FlushOptions, LruCacheOptions, Options, ReadOptions,
+    SingleThreaded, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use super::damage::{self, FirstErrors};
 use super::engine::Engine;
 use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
+use reads::PinnedView;
+use small_tables::{SmallTables, TableId};
 
-type Db = DBWithThreadMode<MultiThreaded>;
+/// The mode only restricts creating and dropping column families, and spares each read a lock.
+type Db = DBWithThreadMode<SingleThreaded>;
 
 /// A quarter of these jobs run flushes, and the rest run compactions.
 const BACKGROUND_JOBS_MIN: usize = 4;
 /// Few cache shards, because one SST's index or filter can take megabytes and would fill one of the default 64.
 const CACHE_SHARD_BITS: i32 = 3;
+/// The first read of an old segment of the Raft log verifies all of it. A small budget makes segments smaller.
+const SEGMENT_BYTES_MAX: usize = 8 << 20;
+const SEGMENTS_PER_BUDGET: usize = 16;
 /// An upper bound for the header of a write batch, and for the overhead of each of its rows.
 const OP_BYTES: usize = 12;
 /// The WAL consists of several files. Without these options, recovery continues past a missing or truncated file.
@@ -51,12 +55,19 @@ impl Default for RocksBudget {
 /// A RocksDB database that holds every [`Space`].
 #[derive(Clone)]
 pub struct RocksEngine {
-    db: Arc<Db>,
-    /// Created once, because creating them costs as much as finding a row in memory.
-    read_options: Arc<ReadOptions>,
+    database: Arc<Database>,
     /// Readers share this view until the next write, because creating or releasing a snapshot takes the DB mutex.
     last_view: Arc<Mutex<Option<Arc<PinnedView>>>>,
-    errors: Arc<FirstErrors>,
+    budget: RocksBudget,
+}
+
+/// What the engine shares with its views.
+struct Database {
+    db: Db,
+    /// Created once, because creating them costs as much as finding a row in memory.
+    read_options: ReadOptions,
+    small_tables: SmallTables,
+    errors: FirstErrors,
 }
 
 /// RocksDB is compiled to use SSE 4.2 and PCLMUL (`.cargo/config.toml`), and would crash on a CPU without them.
@@ -107,6 +118,7 @@ impl RocksEngine {
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+        options.set_atomic_flush(true);
         options.set_write_buffer_manager(&buffers);
         // Write the WAL only on sync. Rows are not durable earlier anyway, and the Raft thread saves a system call.
         options.set_manual_wal_flush(true);
@@ -122,94 +134,27 @@ impl RocksEngine {
         let spaces = Space::ALL.into_iter().map(|space| spaces::descriptor(space, &cache, budget));
         let spaces = spaces.collect::<Result<Vec<_>, _>>().map_err(to_io_error)?;
         let db = Db::open_cf_descriptors(&options, dir, spaces).map_err(to_io_error)?;
-        Ok(RocksEngine {
-            db: Arc::new(db),
-            read_options: Arc::default(),
-            last_view: Arc::default(),
-            errors: Arc::default(),
-        })
-    }
-
-    fn last_key(&self, space: Space) -> io::Result<Option<Vec<u8>>> {
-        let mut rows = self.db.raw_iterator_cf(&self.family(space)?);
-        rows.seek_to_last();
-        rows.status().map_err(|error| self.errors.record_read(&error))?;
-        Ok(rows.key().map(<[u8]>::to_vec))
-    }
-
-    fn family(&self, space: Space) -> io::Result<Arc<BoundColumnFamily<'_>>> {
-        family(&self.db, space)
+        let database = Database {
+            db,
+            read_options: ReadOptions::default(),
+            small_tables: SmallTables::default(),
+            errors: FirstErrors::default(),
+        };
+        Ok(RocksEngine { database: Arc::new(database), last_view: Arc::default(), budget })
     }
 }
 
-fn family(db: &Db, space: Space) -> io::Result<Arc<BoundColumnFamily<'_>>> {
-    db.cf_handle(space.name()).ok_or_else(|| io::Error::other(format!("no column family {}", space.name())))
-}
-
-/// Returns the first key after this one.
-fn next_key(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
-}
-
-/// Returns read options that are bounded to `range`, so that an iterator never reads tombstones beyond it.
-fn scan_options(range: KeyRange<'_>) -> ReadOptions {
-    let mut options = ReadOptions::default();
-    match range.from {
-        Bound::Included(key) => options.set_iterate_lower_bound(key),
-        Bound::Excluded(key) => options.set_iterate_lower_bound(next_key(key)),
-        Bound::Unbounded => {}
-    }
-    match range.to {
-        Bound::Included(key) => options.set_iterate_upper_bound(next_key(key)),
-        Bound::Excluded(key) => options.set_iterate_upper_bound(key),
-        Bound::Unbounded => {}
-    }
-    options
-}
-
-fn scan_iter(
-    mut rows: DBRawIteratorWithThreadMode<'_, Db>,
-    reverse: bool,
-    visit: &mut Visitor<'_>,
-    errors: &FirstErrors,
-) -> io::Result<()> {
-    if reverse {
-        rows.seek_to_last()
-    } else {
-        rows.seek_to_first()
-    }
-    while let Some((key, value)) = rows.item() {
-        if let ControlFlow::Break(()) = visit(key, value)? {
-            return Ok(());
-        }
-        if reverse { rows.prev() } else { rows.next() }
-    }
-    rows.status().map_err(|error| errors.record_read(&error))
-}
-
-impl Read for RocksEngine {
-    fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let row = self.db.get_pinned_cf_opt(&self.family(space)?, key, &self.read_options);
-        let row = row.map_err(|error| self.errors.record_read(&error))?;
-        Ok(row.map(|row| row.to_vec()))
-    }
-
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
-        scan_iter(self.db.raw_iterator_cf_opt(&self.family(space)?, scan_options(range)), reverse, visit, &self.errors)
-    }
-}
-
-impl Engine for RocksEngine {
-    fn write(&self, batch: Batch) -> io::Result<()> {
+impl Database {
+    fn write_with(&self, batch: &Batch, options: &WriteOptions) -> io::Result<()> {
         let bytes = batch.ops.iter().map(|(_, key, value)| OP_BYTES + key.len() + value.as_ref().map_or(0, Vec::len));
         let mut rows = WriteBatch::with_capacity_bytes(OP_BYTES + bytes.sum::<usize>());
         for (space, from, to) in &batch.range_deletes {
             let family = self.family(*space)?;
             match to {
-                Some(to) => rows.delete_range_cf(&family, from, to),
+                Some(to) => rows.delete_range_cf(family, from, to),
                 // A range deletion needs an end key, and there is no maximum key, so end after the last stored one.
                 None => match self.last_key(*space)? {
-                    Some(last) if last >= *from => rows.delete_range_cf(&family, from, &next_key(&last)),
+                    Some(last) if last >= *from => rows.delete_range_cf(family, from, &next_key(&last)),
                     _ => {}
                 },
             }
@@ -219,27 +164,67 @@ impl Engine for RocksEngine {
             let family = self.family(*space)?;
             for (_, key, value) in ops {
                 match value {
-                    Some(value) => rows.put_cf(&family, key, value),
-                    None => rows.delete_cf(&family, key),
+                    Some(value) => rows.put_cf(family, key, value),
+                    None => rows.delete_cf(family, key),
                 }
             }
         }
-        let mut options = WriteOptions::default();
-        options.set_sync(false);
+        let tables = TableId::of_batch(batch);
+        self.small_tables.begin_write(&tables);
+        let written = self.db.write_opt(rows, options);
+        self.small_tables.end_write(&tables, self.db.latest_sequence_number());
         // Once a compaction has hit corruption, all later writes fail with that error.
-        self.db.write_opt(rows, &options).map_err(|error| self.errors.record(&error))
+        written.map_err(|error| self.errors.record(&error))
+    }
+
+    fn last_key(&self, space: Space) -> io::Result<Option<Vec<u8>>> {
+        let mut rows = self.db.raw_iterator_cf(self.family(space)?);
+        rows.seek_to_last();
+        rows.status().map_err(|error| self.errors.record_read(&error))?;
+        Ok(rows.key().map(<[u8]>::to_vec))
+    }
+
+    fn family(&self, space: Space) -> io::Result<&ColumnFamily> {
+        self.db.cf_handle(space.name()).ok_or_else(|| io::Error::other(format!("no column family {}", space.name())))
+    }
+}
+
+/// Returns the first key after this one.
+fn next_key(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+impl Read for RocksEngine {
+    fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.database.get(space, key)
+    }
+
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
+        self.database.scan(space, range, reverse, visit)
+    }
+}
+
+impl Engine for RocksEngine {
+    fn write(&self, batch: Batch) -> io::Result<()> {
+        self.database.write_with(&batch, &WriteOptions::default())
+    }
+
+    fn write_unlogged(&self, batch: Batch) -> io::Result<()> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        self.database.write_with(&batch, &options)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.db.flush_wal(true).map_err(to_io_error)
+        self.database.db.flush_wal(true).map_err(to_io_error)
     }
 
     fn pin(&self) -> Arc<dyn Read> {
-        let sequence = self.db.latest_sequence_number();
+        let sequence = self.database.db.latest_sequence_number();
         if let Some(view) = self.last_view.lock().as_ref().filter(|view| view.sequence >= sequence) {
             return view.clone();
         }
-        let view = Arc::new(PinnedView::new(self.db.clone(), self.errors.clone()));
+        let view = Arc::new(PinnedView::new(self.database.clone()));
         // Keep the old view in a variable, so that it is dropped after the lock is released.
         let _outdated = self.last_view.lock().replace(view.clone());
         view
@@ -248,93 +233,37 @@ impl Engine for RocksEngine {
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()> {
         self.sync()?;
         // Only deletes whole files, including a file whose last key is `to`.
-        self.db.delete_file_in_range_cf(&self.family(space)?, from, to).map_err(to_io_error)
+        self.database.db.delete_file_in_range_cf(self.database.family(space)?, from, to).map_err(to_io_error)
     }
 
-    fn flush(&self, space: Space) -> io::Result<()> {
-        let mut options = FlushOptions::default();
-        options.set_wait(false);
-        self.db.flush_cf_opt(&self.family(space)?, &options).map_err(to_io_error)
+    fn flush(&self) -> io::Result<()> {
+        // A flush of some families would be atomic only among these.
+        let families = Space::ALL.into_iter().map(|space| self.database.family(space));
+        let families = families.collect::<io::Result<Vec<_>>>()?;
+        let flushed = self.database.db.flush_cfs_opt(&families, &FlushOptions::default());
+        flushed.map_err(|error| self.database.errors.record(&error))
+    }
+
+    fn log_segment_bytes(&self) -> u64 {
+        (self.budget.write_buffer_bytes / SEGMENTS_PER_BUDGET).min(SEGMENT_BYTES_MAX) as u64
     }
 
     fn size(&self, space: Space) -> u64 {
-        let Ok(family) = self.family(space) else { return 0 };
-        let bytes = |name: &str| self.db.property_int_value_cf(&family, name).ok().flatten().unwrap_or(0);
+        let Ok(family) = self.database.family(space) else { return 0 };
+        let bytes = |name: &str| self.database.db.property_int_value_cf(family, name).ok().flatten().unwrap_or(0);
         bytes("rocksdb.live-sst-files-size") + bytes("rocksdb.cur-size-all-mem-tables")
     }
 
     fn damage(&self) -> Option<String> {
-        self.errors.damage.get().cloned()
+        self.database.errors.damage.get().cloned()
     }
 
     fn failed_read(&self) -> Option<String> {
-        self.errors.failed_read.get().cloned()
+        self.database.errors.failed_read.get().cloned()
     }
 
     fn is_stalled(&self) -> bool {
-        let value = |name: &str| self.db.property_int_value(name).ok().flatten().unwrap_or(0);
+        let value = |name: &str| self.database.db.property_int_value(name).ok().flatten().unwrap_or(0);
         value("rocksdb.is-write-stopped") > 0 || value("rocksdb.actual-delayed-write-rate") > 0
-    }
-}
-
-/// Owns a RocksDB snapshot together with the database that it points into. The only place where a lifetime is extended.
-struct PinnedView {
-    // Dropped manually, before `db`.
-    snapshot: ManuallyDrop<SnapshotWithThreadMode<'static, Db>>,
-    db: Arc<Db>,
-    /// The snapshot has at least the writes up to this number.
-    sequence: u64,
-    /// Refers to the snapshot.
-    read_options: ReadOptions,
-    errors: Arc<FirstErrors>,
-}
-
-#[allow(unsafe_code, reason = "RocksDB's snapshot borrows its database; here they live and die together")]
-impl PinnedView {
-    fn new(db: Arc<Db>, errors: Arc<FirstErrors>) -> Self {
-        let sequence = db.latest_sequence_number();
-        let snapshot = db.snapshot();
-        // SAFETY: the snapshot borrows the heap allocation behind `db`, which this value keeps alive and never moves;
-        // `Drop` releases the snapshot first, and no reference with the extended lifetime leaves this type.
-        let snapshot = unsafe {
-            std::mem::transmute::<SnapshotWithThreadMode<'_, Db>, SnapshotWithThreadMode<'static, Db>>(snapshot)
-        };
-        let mut read_options = ReadOptions::default();
-        read_options.set_snapshot(&snapshot);
-        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, sequence, read_options, errors }
-    }
-}
-
-#[allow(unsafe_code, reason = "the snapshot must go before the database that it borrows")]
-impl Drop for PinnedView {
-    fn drop(&mut self) {
-        // SAFETY: dropped exactly once, here, while `db` is still alive.
-        unsafe { ManuallyDrop::drop(&mut self.snapshot) }
-    }
-}
-
-impl Read for PinnedView {
-    fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.errors.probe_read()?;
-        self.db
-            .get_cf_opt(&family(&self.db, space)?, key, &self.read_options)
-            .map_err(|error| self.errors.record_read(&error))
-    }
-
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
-        self.errors.probe_read()?;
-        scan_iter(
-            self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, scan_options(range)),
-            reverse,
-            visit,
-            &self.errors,
-        )
-    }
-
-    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visitor<'_>) -> io::Result<()> {
-        self.errors.probe_read()?;
-        let mut options = scan_options(range);
-        options.fill_cache(false);
-        scan_iter(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, options), false, visit, &self.errors)
     }
 }

@@ -1,15 +1,10 @@
-//! Group commit: one long-lived thread syncs RocksDB's write-ahead log for all waiting callers.
+//! Group commit: one long-lived thread syncs the Raft log's files and RocksDB's WAL for all waiting callers.
 //!
-//! Writers first write their rows to the engine, then queue a `Job`. The thread takes all queued jobs, syncs once and
-//! completes them in order, so N concurrent writers cost one fsync. A failed sync aborts the process. The kernel may
-//! have dropped the dirty pages, so a second attempt would report success for lost data.
-//!
-//! After each sync, the thread records in `synced.mark` how far the Raft log is durable. RocksDB's point-in-time
-//! recovery silently truncates a damaged WAL. The mark reveals that, and the node refuses to start.
+//! Writers first hand over their entries or rows, then queue a `Job`. The thread takes all queued jobs, syncs once,
+//! raises `synced.mark` and completes them in order, so N concurrent writers cost one fsync. A failed sync aborts the
+//! process. The kernel may have dropped the dirty pages, so a second attempt would report success for lost data.
 
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -22,8 +17,11 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::damage::read_error;
 use super::engine::Engine;
+use super::log_files::LogFiles;
+use super::mark::MarkFile;
+pub(crate) use super::mark::has_mark;
+pub use super::mark::{SyncedPosition, create_mark};
 use super::sync_latency::SyncLatency;
 use crate::failpoint;
 use crate::injected_bug;
@@ -39,21 +37,18 @@ pub const SYNC_STALL_THRESHOLD: Duration = Duration::from_secs(1);
 pub(crate) type SyncStart = Arc<Mutex<Option<Instant>>>;
 
 enum Job {
-    /// Entries up to this index were written.
-    Append { last_index: u64, done: IOFlushed<TypeConfig> },
+    /// Entries up to this index were given to `files`, or else to the engine.
+    Append { last_index: u64, files: Option<Arc<LogFiles>>, done: IOFlushed<TypeConfig> },
     /// A vote of this term was written.
     Vote { term: u64, done: oneshot::Sender<()> },
-    /// Everything written before must become durable.
+    /// All earlier entries and logged rows must become durable.
     Barrier { done: oneshot::Sender<()> },
 }
 
-/// How far the Raft log and the vote are known to be durable.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SyncedPosition {
-    /// Highest durable log index.
-    pub index: u64,
-    /// Term of the newest durable vote.
-    pub vote_term: u64,
+impl Job {
+    fn files(&self) -> Option<&LogFiles> {
+        if let Job::Append { files, .. } = self { files.as_deref() } else { None }
+    }
 }
 
 /// How the write-ahead log is synced.
@@ -101,21 +96,6 @@ impl Drop for SyncThread {
     }
 }
 
-/// Returns whether the file has a valid mark. Changes nothing.
-pub(crate) fn has_mark(path: &Path) -> io::Result<bool> {
-    Ok(path.try_exists()? && MarkFile::open(path)?.sequence > 0)
-}
-
-/// Durably creates `synced.mark` for a disk that has not acknowledged anything yet.
-pub fn create_mark(path: &Path) -> io::Result<()> {
-    let mut mark = MarkFile::open(path)?;
-    if mark.sequence == 0 {
-        mark.store(SyncedPosition::default())?;
-        mark.file.sync_all()?;
-    }
-    Ok(())
-}
-
 impl WalSyncer {
     /// Starts the sync thread for `engine`. The durable position is recorded in `mark_path`.
     pub fn start(engine: Arc<dyn Engine>, mark_path: &Path) -> io::Result<Self> {
@@ -159,8 +139,13 @@ impl WalSyncer {
     }
 
     /// Completes `done` once every entry up to `last_index` is durable.
-    pub fn sync_append(&self, last_index: u64, done: IOFlushed<TypeConfig>) -> io::Result<()> {
-        self.enqueue(Job::Append { last_index, done })
+    pub fn sync_append(
+        &self,
+        last_index: u64,
+        files: Option<Arc<LogFiles>>,
+        done: IOFlushed<TypeConfig>,
+    ) -> io::Result<()> {
+        self.enqueue(Job::Append { last_index, files, done })
     }
 
     /// Waits until the vote that was just written is durable.
@@ -170,11 +155,18 @@ impl WalSyncer {
         wait.await.map_err(|_| stopped_error())
     }
 
-    /// Waits until everything written so far is durable.
+    /// Waits until all entries and logged rows so far are durable.
     pub async fn barrier(&self) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
         self.enqueue(Job::Barrier { done })?;
         wait.await.map_err(|_| stopped_error())
+    }
+
+    /// Raises the mark to an entry that was made durable without this thread.
+    pub fn record_durable(&self, index: u64) -> io::Result<()> {
+        let mut mark = self.mark.lock();
+        let value = SyncedPosition { index: mark.value.index.max(index), ..mark.value };
+        mark.store(value)
     }
 
     /// Records durably that the Raft log is about to be truncated to `index`. Must be called after [`Self::barrier`]
@@ -255,11 +247,20 @@ async fn run_simulated(
 }
 
 impl SyncWorker {
+    /// The engine comes first, because its entries precede those of the files.
+    fn sync_disk(&self, jobs: &[Job]) -> io::Result<()> {
+        if jobs.iter().any(|job| job.files().is_none()) {
+            self.engine.sync()?;
+        }
+        jobs.iter().find_map(Job::files).map_or(Ok(()), LogFiles::sync)
+    }
+
     /// Syncs once for all jobs and completes them.
     fn sync(&self, jobs: &mut Vec<Job>, started: Instant) -> io::Result<()> {
         failpoint::point("wal.before_sync");
         if !injected_bug::is_active("skip-wal-sync") {
-            self.engine.sync().and_then(|()| raise_mark(&self.mark, jobs))?;
+            self.sync_disk(jobs)?;
+            raise_mark(&self.mark, jobs)?;
         }
         failpoint::point("wal.after_sync");
         let elapsed = started.elapsed();
@@ -296,57 +297,6 @@ fn abort_process(error: &io::Error) -> ! {
     std::process::abort();
 }
 
-const SLOT_BYTES: usize = 28;
-
-/// Two alternating slots of {sequence, index, vote term, crc}. A torn write damages only one of them.
-struct MarkFile {
-    file: File,
-    sequence: u64,
-    value: SyncedPosition,
-}
-
-impl MarkFile {
-    fn open(path: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut mark = MarkFile { file, sequence: 0, value: SyncedPosition::default() };
-        for slot in 0..2 {
-            let mut bytes = [0; SLOT_BYTES];
-            match mark.file.read_exact_at(&mut bytes, slot * SLOT_BYTES as u64) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
-                Err(_) if injected_bug::is_active("unread-mark-is-missing") => continue,
-                read => read.map_err(|error| read_error(path, error))?,
-            }
-            if let Some((sequence, value)) = parse_slot(&bytes)
-                && sequence > mark.sequence
-            {
-                (mark.sequence, mark.value) = (sequence, value);
-            }
-        }
-        Ok(mark)
-    }
-
-    fn store(&mut self, value: SyncedPosition) -> io::Result<()> {
-        self.sequence += 1;
-        let mut bytes = Vec::with_capacity(SLOT_BYTES);
-        for field in [self.sequence, value.index, value.vote_term] {
-            bytes.extend_from_slice(&field.to_be_bytes());
-        }
-        bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
-        self.file.write_all_at(&bytes, (self.sequence % 2) * SLOT_BYTES as u64)?;
-        self.value = value;
-        Ok(())
-    }
-}
-
-fn parse_slot(bytes: &[u8; SLOT_BYTES]) -> Option<(u64, SyncedPosition)> {
-    let (body, crc) = bytes.split_at_checked(SLOT_BYTES - 4)?;
-    if crc32fast::hash(body).to_be_bytes() != *crc {
-        return None;
-    }
-    let field = |at: usize| body.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
-    Some((field(0)?, SyncedPosition { index: field(8)?, vote_term: field(16)? }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -354,19 +304,6 @@ mod tests {
 
     fn block_on<T>(task: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task)
-    }
-
-    #[test]
-    fn the_mark_survives_reopening_and_a_torn_slot() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("synced.mark");
-        let mut mark = MarkFile::open(&path).unwrap();
-        mark.store(SyncedPosition { index: 5, vote_term: 2 }).unwrap();
-        mark.store(SyncedPosition { index: 9, vote_term: 2 }).unwrap();
-        assert_eq!(MarkFile::open(&path).unwrap().value.index, 9);
-        // Sequence 2 is in slot 0; damage it.
-        mark.file.write_all_at(&[0xff; 4], 10).unwrap();
-        assert_eq!(MarkFile::open(&path).unwrap().value.index, 5);
     }
 
     #[test]
@@ -390,7 +327,7 @@ mod tests {
         let wal = WalSyncer::start(Arc::new(MemEngine::default()), &path).unwrap();
         block_on(async {
             wal.sync_vote(7).await.unwrap();
-            wal.sync_append(100, IOFlushed::noop()).unwrap();
+            wal.sync_append(100, None, IOFlushed::noop()).unwrap();
             wal.barrier().await.unwrap();
         });
         assert_eq!(wal.synced(), SyncedPosition { index: 100, vote_term: 7 });

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use roost_raft::kv::{KeyRange, Space};
+use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::{LogEntry, Vote};
 use tempfile::TempDir;
 
-use crate::support::{Op, Stores, block_on, copy_dir, entry, rocks};
+use crate::support::{Op, Stores, block_on, copy_dir, entry, rocks, rocks_with_budget, segments, small_budget};
 
 const ENTRIES: u64 = 60;
 const TERM: u64 = 3;
@@ -18,23 +19,36 @@ fn test_entries() -> Vec<LogEntry> {
     (1..=ENTRIES).map(|index| entry(TERM, index, &Op::put(format!("key{index}"), vec![index as u8; 300]))).collect()
 }
 
-/// Returns a disk with a vote, a fully acknowledged log, and most of that log applied.
-fn populated_disk(in_tables: bool) -> TempDir {
+/// Where the entries of the log are stored.
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    Wal,
+    Tables,
+    Files,
+}
+
+/// Returns a disk with a vote and a fully acknowledged log.
+fn populated_disk(place: Place) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let mut stores = Stores::rocks(dir.path()).unwrap();
+    // The segments are small, so that the log has several.
+    let write_buffer_bytes = if place == Place::Files { 64 << 10 } else { small_budget().write_buffer_bytes };
+    let engine = rocks_with_budget(dir.path(), RocksBudget { write_buffer_bytes, ..small_budget() }).unwrap();
+    let mut stores = Stores::open_unconverted(engine, dir.path()).unwrap();
+    if place == Place::Files {
+        stores.log.use_files();
+    }
     let entries = test_entries();
     block_on(async {
         stores.log.save_vote(&Vote::new(TERM, 1)).await.unwrap();
         for batch in entries.chunks(4) {
             stores.log.blocking_append(batch.to_vec()).await.unwrap();
         }
-        stores.apply(entries[..50].to_vec()).await.unwrap();
+        // Closing the database flushes applied rows, and with them those of the log.
+        if place != Place::Wal {
+            stores.apply(entries[..50].to_vec()).await.unwrap();
+        }
     });
     drop(stores);
-    if in_tables {
-        // RocksDB moves the contents of its write-ahead log into tables when it opens the database.
-        drop(Stores::rocks(dir.path()).unwrap());
-    }
     dir
 }
 
@@ -74,8 +88,8 @@ fn flip_everywhere(disk: &Path, extension: &str, steps: u64) -> (u64, Vec<String
 }
 
 #[test]
-fn a_flipped_bit_in_the_log_file_is_refused() {
-    let disk = populated_disk(false);
+fn a_flipped_bit_in_the_wal_is_refused() {
+    let disk = populated_disk(Place::Wal);
     let (places, refusals) = flip_everywhere(disk.path(), "log", 60);
     assert!(places >= 60);
     let lost = refusals.iter().filter(|reason| reason.contains("has lost acknowledged data")).count();
@@ -85,14 +99,14 @@ fn a_flipped_bit_in_the_log_file_is_refused() {
 
 #[test]
 fn a_flipped_bit_in_a_table_file_is_an_error_or_harmless() {
-    let disk = populated_disk(true);
+    let disk = populated_disk(Place::Tables);
     let (places, refusals) = flip_everywhere(disk.path(), "sst", 40);
     assert!(places >= 40 && !refusals.is_empty(), "{places} places, {} refusals", refusals.len());
 }
 
 #[test]
 fn a_read_of_damaged_rows_is_recorded() {
-    let disk = populated_disk(true);
+    let disk = populated_disk(Place::Tables);
     let mut failed = 0;
     let mut remembered = 0;
     for table in files(disk.path(), "sst") {
@@ -117,8 +131,8 @@ fn a_read_of_damaged_rows_is_recorded() {
 }
 
 #[test]
-fn a_removed_log_file_or_database_is_refused() {
-    let disk = populated_disk(false);
+fn a_removed_wal_or_database_is_refused() {
+    let disk = populated_disk(Place::Wal);
     let without_log = tempfile::tempdir().unwrap();
     copy_dir(disk.path(), without_log.path());
     for log in files(without_log.path(), "log") {
@@ -131,9 +145,52 @@ fn a_removed_log_file_or_database_is_refused() {
     assert!(reason.contains("vote of term 0") && reason.contains("vote of term 3"), "{reason}");
 }
 
+/// Damages each segment in turn, on a copy of the disk. Returns why each copy was refused.
+fn damage_each_segment(damage: impl Fn(&Path)) -> Vec<String> {
+    let disk = populated_disk(Place::Files);
+    let count = segments(disk.path()).len();
+    assert!(count > 3, "{count} segments");
+    let refusal = |number: usize| {
+        let scratch = tempfile::tempdir().unwrap();
+        copy_dir(disk.path(), scratch.path());
+        damage(&segments(scratch.path())[number]);
+        let contents = || segments(scratch.path()).iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>();
+        let damaged = contents();
+        let reason = open_and_read(scratch.path()).unwrap_err();
+        assert!(contents()[number..].first() == damaged[number..].first(), "the evidence is kept: {reason}");
+        reason
+    };
+    (0..count).map(refusal).collect()
+}
+
+#[test]
+fn a_flipped_bit_in_any_segment_is_noticed() {
+    for at in [0, 5, 12, 1000] {
+        let reasons = damage_each_segment(|path| {
+            let mut bytes = fs::read(path).unwrap();
+            bytes[at] ^= 0x10;
+            fs::write(path, bytes).unwrap();
+        });
+        let (newest, older) = reasons.split_last().unwrap();
+        assert!(older.iter().all(|reason| reason.contains("does not match its checksum")), "{older:?}");
+        assert!(newest.contains("has lost acknowledged data"), "{newest}");
+    }
+}
+
+#[test]
+fn a_lost_or_shortened_segment_is_refused_at_the_start() {
+    let lost = damage_each_segment(|path| fs::remove_file(path).unwrap());
+    assert!(lost[0].contains("entries from 0 to") && lost[1].contains("the next file is missing"), "{lost:?}");
+    let shortened = damage_each_segment(|path| fs::write(path, &fs::read(path).unwrap()[..1000]).unwrap());
+    assert!(shortened[1].contains("has lost its end"), "{shortened:?}");
+    for newest in [lost.last(), shortened.last()] {
+        assert!(newest.unwrap().contains("has lost acknowledged data"), "{newest:?}");
+    }
+}
+
 #[test]
 fn a_disk_without_its_mark_is_refused() {
-    let disk = populated_disk(false);
+    let disk = populated_disk(Place::Wal);
     fs::write(disk.path().join("synced.mark"), [7; 56]).unwrap();
     assert!(open_and_read(disk.path()).unwrap_err().contains("synced.mark is missing or damaged"));
 }
@@ -156,7 +213,7 @@ fn a_lost_vote_alone_is_refused() {
 
 #[test]
 fn an_untouched_disk_opens() {
-    for in_tables in [false, true] {
-        open_and_read(populated_disk(in_tables).path()).unwrap();
+    for place in [Place::Wal, Place::Tables, Place::Files] {
+        open_and_read(populated_disk(place).path()).unwrap();
     }
 }

@@ -1,10 +1,11 @@
 //! RocksDB and the in-memory engine return the same results for the same batches, also through pinned views.
 
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
-use roost_raft::kv::{Batch, KeyRange, Read, Space};
+use roost_raft::kv::{Batch, KeyRange, Read, Space, prefix_end};
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::mem::MemEngine;
 use roost_raft::storage::rocks::RocksBudget;
@@ -66,6 +67,32 @@ fn both_engines_return_the_same() {
             let range = range(&from, &to);
             let found = scan_rows(real.as_ref(), space, range, reverse, limit);
             prop_assert_eq!(found, scan_rows(&model, space, range, reverse, limit));
+        }
+    });
+}
+
+/// A table is copied only after many reads, and older views must not use a newer copy.
+#[test]
+fn copies_of_small_tables_change_no_result() {
+    let dir = tempfile::tempdir().unwrap();
+    let real = rocks(dir.path()).unwrap();
+    let model = MemEngine::default();
+    let config = ProptestConfig { cases: 30, failure_persistence: None, ..ProptestConfig::default() };
+    proptest!(config, |(changes in proptest::collection::vec(change(), 1..4), (key, suffix) in (key(), key()))| {
+        let mut pinned: Vec<(Arc<dyn Read>, Arc<dyn Read>)> = vec![(real.clone(), Arc::new(model.clone()))];
+        let from = Bound::Included(key.clone());
+        let to = prefix_end(&[&key[..key.len().min(1)], &suffix].concat()).map_or(Bound::Unbounded, Bound::Excluded);
+        for change in changes {
+            real.write_unlogged(change.clone().into()).unwrap();
+            model.write_unlogged(change.into()).unwrap();
+            pinned.push((real.pin(), model.pin()));
+            for (real, model) in pinned.iter().cycle().take(100) {
+                let results = |view: &dyn Read| {
+                    let scan = |reverse| scan_rows(view, Space::STATE, range(&from, &to), reverse, 3);
+                    (view.get(Space::STATE, &key).unwrap(), scan(false), scan(true))
+                };
+                prop_assert_eq!(results(real.as_ref()), results(model.as_ref()));
+            }
         }
     });
 }

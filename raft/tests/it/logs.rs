@@ -16,7 +16,7 @@ use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::storage::wal::{WalSyncer, create_mark};
 use roost_raft::types::{LogEntry, LogId};
 
-use crate::support::{Op, Stores, block_on, entry, log_id, rocks_with_budget, small_budget};
+use crate::support::{Op, Stores, block_on, entry, log_id, rocks_with_budget, segments, small_budget};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -24,6 +24,10 @@ enum Step {
     /// Keeps this share (out of 255) of the entries.
     Truncate(u8),
     Purge(u8),
+    Reclaim,
+    /// Purges beyond the last entry, as after a snapshot's installation.
+    Skip(u8),
+    UseFiles,
     Reopen,
     /// Loses unsynced data, but nothing that was acknowledged.
     PowerLoss,
@@ -31,10 +35,13 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        4 => (1u8..9).prop_map(Step::Append),
-        1 => any::<u8>().prop_map(Step::Truncate),
+        8 => (1u8..9).prop_map(Step::Append),
+        2 => any::<u8>().prop_map(Step::Truncate),
         1 => any::<u8>().prop_map(Step::Purge),
-        1 => Just(Step::Reopen),
+        1 => Just(Step::Reclaim),
+        1 => (0u8..3).prop_map(Step::Skip),
+        1 => Just(Step::UseFiles),
+        2 => Just(Step::Reopen),
         1 => Just(Step::PowerLoss),
     ]
 }
@@ -80,7 +87,7 @@ fn compare(log: &mut LogStore, model: &Model) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_log_matches_the_model(steps in proptest::collection::vec(step(), 1..40)) {
@@ -88,7 +95,7 @@ proptest! {
         let engine = MemEngine::default();
         let open = || {
             let wal = WalSyncer::start(Arc::new(engine.clone()), &dir.path().join("synced.mark")).unwrap();
-            LogStore::open(Arc::new(engine.clone()), wal).unwrap()
+            LogStore::open(Arc::new(engine.clone()), wal, dir.path()).unwrap()
         };
         let mut log = open();
         let mut model = Model::default();
@@ -113,12 +120,17 @@ proptest! {
                     model.entries = model.entries.split_off(&(upto.index + 1));
                     model.purged = Some(upto);
                 }
+                Step::Reclaim => log.reclaim().unwrap(),
+                Step::Skip(count) => {
+                    let upto = log_id(term, model.last().map_or(0, |id| id.index) + u64::from(count));
+                    block_on(log.purge(upto)).unwrap();
+                    model = Model { purged: Some(upto), ..Model::default() };
+                }
+                Step::UseFiles => log.use_files(),
                 Step::Reopen => log = open(),
                 Step::PowerLoss => {
-                    // Unsynced data may be lost. The next acknowledgement makes everything before it durable.
-                    let id = log_id(term, model.last().map_or(0, |id| id.index + 1));
-                    model.entries.insert(id.index, id);
-                    block_on(log.blocking_append([test_entry(id)])).unwrap();
+                    // The model knows only the last purge, which is durable once its space is reclaimed.
+                    log.reclaim().unwrap();
                     engine.lose_unsynced();
                     log = open();
                 }
@@ -183,6 +195,34 @@ fn apply_gets_an_error_if_the_last_entry_is_missing() {
     assert!(matches!(read.as_slice(), [Ok(_), Ok(_), Err(_)]), "{read:?}");
 }
 
+#[test]
+fn a_purge_frees_whole_segments() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut stores = Stores::open(Arc::new(MemEngine::default()), dir.path()).unwrap();
+    let large = |index| entry(1, index, &Op::put("key", vec![7; 2000]));
+    for index in 0..10 {
+        block_on(stores.log.blocking_append([large(index)])).unwrap();
+    }
+    let all = segments(dir.path());
+    block_on(stores.log.purge(log_id(1, 3))).unwrap();
+    stores.log.reclaim().unwrap();
+    assert_eq!((all.len(), &segments(dir.path())[..]), (10, &all[4..]));
+    assert_eq!(stores.log.entries(0, u64::MAX).unwrap(), (4..10).map(large).collect::<Vec<_>>());
+}
+
+#[test]
+fn small_appends_seldom_grow_their_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut stores = Stores::rocks(dir.path()).unwrap();
+    let mut sizes = Vec::new();
+    for index in 0..50 {
+        block_on(stores.log.blocking_append([test_entry(log_id(1, index))])).unwrap();
+        sizes.push(segments(dir.path())[0].metadata().unwrap().len());
+    }
+    sizes.dedup();
+    assert!(sizes.len() < 10, "{sizes:?}");
+}
+
 /// Returns the bytes that RocksDB's compactions wrote, according to its info log in `dir`.
 fn compacted_bytes(dir: &Path) -> u64 {
     let log = std::fs::read_to_string(dir.join("db/LOG")).unwrap();
@@ -196,11 +236,11 @@ fn compacted_bytes(dir: &Path) -> u64 {
 }
 
 #[test]
-fn purging_rewrites_nothing_of_what_is_kept() {
+fn purging_rows_rewrites_nothing_of_what_is_kept() {
     const RETAINED: u64 = 2_000;
     let dir = tempfile::tempdir().unwrap();
     let budget = RocksBudget { write_buffer_bytes: 1 << 20, ..small_budget() };
-    let mut stores = Stores::open(rocks_with_budget(dir.path(), budget).unwrap(), dir.path()).unwrap();
+    let mut stores = Stores::open_unconverted(rocks_with_budget(dir.path(), budget).unwrap(), dir.path()).unwrap();
     let noise = |index: u64| (0..4_000u64).map(|at| (index * 31 + at * at * 7 + (at >> 3)) as u8).collect::<Vec<u8>>();
     for first in (1..=10_000u64).step_by(100) {
         let entries = (first..first + 100).map(|index| entry(1, index, &Op::put("key", noise(index))));

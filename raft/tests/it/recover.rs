@@ -30,8 +30,10 @@ fn write_disk(dir: &Path) {
     let first = LogEntry { log_id: log_id(0, 0), payload: Payload::Membership(membership) };
     let puts = (1..=5).map(|index| entry(1, index, &Op::put(index.to_string(), vec![b'x'; 1 << 20])));
     let wal = WalSyncer::start(engine.clone(), &dir.join("synced.mark")).unwrap();
-    let mut log = LogStore::open(engine, wal).unwrap();
-    block_on(log.blocking_append([first].into_iter().chain(puts).collect::<Vec<_>>())).unwrap();
+    let mut log = LogStore::open(engine, wal, &dir.join("db")).unwrap();
+    block_on(log.blocking_append([first])).unwrap();
+    log.use_files();
+    block_on(log.blocking_append(puts)).unwrap();
 }
 
 fn try_replay(dir: &Path, attempt: &str, expected: Option<u64>) -> Result<ReplayedState, String> {

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use roost_raft::kv::{KeyRange, Read, Space, Txn};
 use roost_raft::log::LogStore;
 use roost_raft::machine::{ApplyContext, Machine};
 use roost_raft::storage::engine::Engine;
+use roost_raft::storage::log_files::LOG_DIR;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
 use roost_raft::storage::wal::WalSyncer;
 use roost_raft::types::{CommandKind, CommittedLeaderId, LogCommand, LogEntry, LogId, Payload, TypeConfig};
@@ -140,9 +141,14 @@ pub struct Stores {
 impl Stores {
     /// Opens log and state on `engine`, with the other files in `dir`.
     pub fn open(engine: Arc<dyn Engine>, dir: &Path) -> Result<Self, String> {
+        Self::open_unconverted(engine, dir).inspect(|stores| stores.log.use_files())
+    }
+
+    /// Like [`Self::open`], but a log that has no files yet keeps its entries as rows.
+    pub fn open_unconverted(engine: Arc<dyn Engine>, dir: &Path) -> Result<Self, String> {
         let wal = WalSyncer::start(engine.clone(), &dir.join("synced.mark")).map_err(|e| e.to_string())?;
-        let log = LogStore::open(engine.clone(), wal.clone()).map_err(|e| e.to_string())?;
-        let state = StateStore::open(engine.clone(), wal.clone(), dir.join("snapshots"), TestMachine);
+        let log = LogStore::open(engine.clone(), wal, &dir.join("db")).map_err(|e| e.to_string())?;
+        let state = StateStore::open(engine.clone(), dir.join("snapshots"), TestMachine);
         Ok(Stores { engine, log, state: state.map_err(|e| e.to_string())? })
     }
 
@@ -223,6 +229,14 @@ pub fn position(view: &dyn Read) -> AppliedPosition {
 
 pub fn block_on<T>(task: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(task)
+}
+
+/// Returns the files of the Raft log of the node in `dir`, oldest first.
+pub fn segments(dir: &Path) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(dir.join("db").join(LOG_DIR)).into_iter().flatten();
+    let mut paths: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
+    paths.sort();
+    paths
 }
 
 pub fn copy_dir(from: &Path, to: &Path) {

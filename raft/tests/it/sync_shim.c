@@ -1,5 +1,6 @@
 /* Records in ROOST_SYNC_JOURNAL what survives a power loss: the size of each file at its last sync, and every rename,
- * truncation and removal, which count as durable at once. Writes to the mark are recorded too.
+ * truncation and removal, which count as durable at once. Writes in place are recorded too: to the mark, and to the
+ * segments of the Raft log.
  * The child of a crash test preloads this library. The nodes of scripts/chaos preload it within tests/chaos/shim.c. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -13,7 +14,16 @@
 #include <unistd.h>
 
 #ifndef SYNC_FAILS
-#define SYNC_FAILS() 0
+/* Ends the process in place of the sync or the write to a segment whose number is ROOST_POWER_FAILS_AT. */
+static int count_write(void) {
+    static long count;
+    const char *at = getenv("ROOST_POWER_FAILS_AT");
+    if (!at || __atomic_add_fetch(&count, 1, __ATOMIC_RELAXED) < atol(at)) return 0;
+    fputs("the power fails: abort\n", stderr);
+    _exit(1);
+}
+#define SYNC_FAILS() count_write()
+#define WRITE_FAILS() count_write()
 #endif
 
 /* Whether an access to `path` fails. */
@@ -78,14 +88,18 @@ int unlink(const char *path) {
     return real(path);
 }
 
-/* The mark is overwritten in place, so its size does not change. Its versions are recorded instead. */
+/* A write in place does not change the size. So the mark's versions are recorded, and a segment's unsynced ranges. */
 ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t offset) {
     ssize_t (*real)(int, const void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pwrite64");
-    ssize_t result = real(fd, bytes, length, offset);
-    char link[64], path[4096], line[8300];
+    char link[64], path[4096] = "", line[8300];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t known = readlink(link, path, sizeof path - 1);
-    if (known > 0) path[known] = 0;
+    if (strstr(path, ".seg")) {
+        if (WRITE_FAILS()) return -1;
+        snprintf(line, sizeof line, "P\t%lld\t%lld\t%s\n", (long long)offset, (long long)(offset + length), path);
+        note(line);
+    }
+    ssize_t result = real(fd, bytes, length, offset);
     if (result == (ssize_t)length && length <= 64 && known > 0 && strstr(path, "synced.mark")) {
         int at = snprintf(line, sizeof line, "W\t%lld\t", (long long)offset);
         for (size_t i = 0; i < length; i++) at += sprintf(line + at, "%02x", ((const unsigned char *)bytes)[i]);

@@ -268,6 +268,7 @@ impl Machine for Roost {
     const APPLY_VERSION: u32 = 13;
     const OLDEST_REPLAYED_VERSION: u32 = upgrade::OLDEST_REPLAYED_VERSION;
     const OLDEST_SERVED_VERSION: u32 = upgrade::OLDEST_SERVED_VERSION;
+    const LOG_FILES_VERSION: u32 = 13;
 
     fn apply(
         &self,

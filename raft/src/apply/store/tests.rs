@@ -59,14 +59,14 @@ impl Read for SpyEngine {
 }
 
 impl Engine for SpyEngine {
-    fn write(&self, batch: Batch) -> io::Result<()> {
+    fn write_unlogged(&self, batch: Batch) -> io::Result<()> {
         if let Some(state) = self.state.lock().as_ref() {
             self.visible_index.store(state.visible_index(), Ordering::Relaxed);
             self.applied.store(state.applied.borrow().map_or(0, |id| id.index()), Ordering::Relaxed);
             let memberships = batch.ops.iter().filter(|(_, key, _)| key == b"membership").count();
             self.memberships.fetch_add(memberships as u64, Ordering::Relaxed);
         }
-        self.engine.write(batch)?;
+        self.engine.write_unlogged(batch)?;
         if let (Some(views), Some(state)) = (self.views.lock().as_mut(), self.state.lock().as_ref()) {
             views.push(view_summary(state));
             assert!(system::member_record(&self.engine, 1)?.is_some(), "nodes can be identified at all times");
@@ -76,6 +76,18 @@ impl Engine for SpyEngine {
 
     fn sync(&self) -> io::Result<()> {
         self.engine.sync()
+    }
+
+    fn write(&self, batch: Batch) -> io::Result<()> {
+        self.engine.write(batch)
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.engine.flush()
+    }
+
+    fn log_segment_bytes(&self) -> u64 {
+        self.engine.log_segment_bytes()
     }
 
     fn pin(&self) -> Arc<dyn Read> {
@@ -109,8 +121,7 @@ fn view_summary(state: &SharedState<EchoMachine>) -> (u64, usize) {
 
 fn open_store(engine: &Arc<SpyEngine>) -> (tempfile::TempDir, StateStore<EchoMachine>) {
     let dir = tempfile::tempdir().unwrap();
-    let wal = WalSyncer::start(engine.clone(), &dir.path().join("synced.mark")).unwrap();
-    let store = StateStore::open(engine.clone(), wal, dir.path().into(), EchoMachine).unwrap();
+    let store = StateStore::open(engine.clone(), dir.path().into(), EchoMachine).unwrap();
     (dir, store)
 }
 

@@ -11,8 +11,12 @@ use crate::kv::Space;
 /// reaches the defaults of 20 and 36, which would also delay Raft log appends.
 const L0_SLOWDOWN_TRIGGER: i32 = 128;
 const L0_STOP_TRIGGER: i32 = 256;
-/// The number of memtables that share the write buffer budget. A space may fill all of them before its writers stall.
-const WRITE_BUFFERS: usize = 16;
+/// The number of memtables that share the write buffer budget.
+const WRITE_BUFFERS: usize = 8;
+/// The number of a space's memtables that may wait for their flush before writers stall, and Raft with them.
+const UNFLUSHED_MEMTABLES_MAX: i32 = 16;
+/// Clients' keys may be scattered over all files. Merging twice as many memtables at once rewrites those half as often.
+const KEYS_L0_COMPACTION_TRIGGER: i32 = 8;
 /// RocksDB rewrites each bottommost file once, to drop data kept for pinned views. Append-only rows reach that level
 /// immediately, and would all be written twice. Most are deleted within this delay, in seconds.
 const BOTTOMMOST_DELAY: &str = "bottommost_file_compaction_delay=600";
@@ -36,10 +40,13 @@ pub(super) fn descriptor(
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_write_buffer_size(budget.write_buffer_bytes / WRITE_BUFFERS);
-    family.set_max_write_buffer_number(WRITE_BUFFERS as i32);
+    family.set_max_write_buffer_number(UNFLUSHED_MEMTABLES_MAX);
     family.set_level_zero_slowdown_writes_trigger(L0_SLOWDOWN_TRIGGER);
     family.set_level_zero_stop_writes_trigger(L0_STOP_TRIGGER);
-    if space == Space::STATE {
+    if space == Space::KEYS {
+        family.set_level_zero_file_num_compaction_trigger(KEYS_L0_COMPACTION_TRIGGER);
+    }
+    if [Space::STATE, Space::REVISIONS].contains(&space) {
         shrink_upper_levels(&mut family);
     }
     Ok(ColumnFamilyDescriptor::new(space.name(), family))
@@ -54,7 +61,7 @@ fn add_filters(family: &mut Options, table: &mut BlockBasedOptions) {
 
 /// Every flushed memtable spans the whole key range, so it is compacted with the whole first level. By default that
 /// level holds up to 256 MiB, which would be rewritten for every few megabytes. Files grow from level to level, so that
-/// a large state needs few of them.
+/// a large state needs few of them. The history's memtables also span it, while its oldest rows are being deleted.
 fn shrink_upper_levels(family: &mut Options) {
     family.set_max_bytes_for_level_base(16 << 20);
     family.set_target_file_size_base(4 << 20);

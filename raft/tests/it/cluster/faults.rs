@@ -11,7 +11,7 @@ use roost_raft::system::{Alarm, AlarmKind};
 use roost_raft::{Host, storage::marker::DiskError};
 
 use super::harness::{Cluster, SECRET, eventually};
-use crate::support::{Op, TestMachine, rocks};
+use crate::support::{Op, TestMachine, rocks, segments};
 
 /// Waits until the disk is no longer in use, and returns the error with which the host fails to start.
 async fn start_error(config: HostConfig) -> HostStartError {
@@ -92,7 +92,8 @@ async fn a_wiped_disk_under_a_known_id_is_refused_and_the_others_continue() {
     cluster.wait_for_announcements().await;
     let victim = cluster.follower().await;
     cluster.kill(victim);
-    // Some files may still be open for a moment, but only the directory entry matters.
+    // This waits until the node has let go of its files.
+    drop(rocks(&cluster.dir(victim)).unwrap());
     fs::rename(cluster.dir(victim), cluster.dir(victim).with_extension("wiped")).unwrap();
     let wiped = cluster.launch(victim).await;
     let reason = eventually("the node notices", async || wiped.failure().borrow().clone()).await;
@@ -120,18 +121,15 @@ async fn another_nodes_disk_is_refused_at_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_refuses_a_disk_that_lost_what_it_acknowledged() {
     let mut cluster = Cluster::start(1).await;
-    for number in 0..20 {
-        cluster.propose(&Op::put(format!("key{number}"), "v")).await;
-    }
+    let dir = cluster.dir(1);
+    let newest = eventually("the log has a file", async || {
+        cluster.propose(&Op::put("key", "v")).await;
+        segments(&dir).pop()
+    })
+    .await;
     cluster.host(1).stop().await;
     cluster.kill(1);
-    let db = cluster.dir(1).join("db");
-    for file in fs::read_dir(db).unwrap().map(|entry| entry.unwrap().path()) {
-        if file.extension().is_some_and(|extension| extension == "log") {
-            let half = fs::metadata(&file).unwrap().len() / 2;
-            fs::OpenOptions::new().write(true).open(file).unwrap().set_len(half).unwrap();
-        }
-    }
+    fs::write(newest, []).unwrap();
     let config = HostConfig::new(1, cluster.dir(1), Default::default(), SECRET);
     let refused = eventually("the disk is free", async || match Host::start(config.clone(), TestMachine).await {
         Err(HostStartError::Io(error)) if error.to_string().contains("/LOCK") => None,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use openraft::storage::{RaftLogReader, RaftLogStorage};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use roost_raft::apply::StateHash;
 use roost_raft::storage::mem::MemEngine;
 use roost_raft::types::LogEntry;
@@ -23,6 +23,8 @@ struct History {
     /// The terms of committed entries, by index.
     applied: BTreeMap<u64, u64>,
     purged: u64,
+    /// What was applied before the last acknowledged append began.
+    stored_commit: u64,
     installing: bool,
     installed: bool,
 }
@@ -45,11 +47,16 @@ impl History {
                 ("ack", [term, index]) => {
                     history.acked.extend((last_acked + 1..=*index).map(|index| (index, *term)));
                     last_acked = *index;
+                    history.stored_commit = history.applied.keys().next_back().copied().unwrap_or(0);
                 }
                 ("apply", [term, first, last]) => {
                     history.applied.extend((*first..=*last).map(|index| (index, *term)));
                 }
-                ("truncate", [keep]) => drop(history.acked.split_off(&(keep + 1))),
+                ("truncate", [keep]) => {
+                    history.acked.split_off(&(keep + 1));
+                    // The truncated entries may be the only ones that carried the last commit.
+                    history.stored_commit = 0;
+                }
                 ("purge", [upto]) => history.purged = *upto,
                 ("install", []) => history.installing = true,
                 ("installed", []) => history.installed = true,
@@ -111,9 +118,21 @@ pub fn check_log(crashed: &CrashedRun) -> Result<(), String> {
     check_state(&stores, &history, applied)?;
     // Committed entries that are not applied yet come from the log.
     let committed = history.applied.keys().next_back().copied().unwrap_or(0).max(applied);
+    let replayed = stores.log.committed().map_err(|e| e.to_string())?.map_or(0, |id| id.index).max(applied);
+    ensure((history.stored_commit..=committed).contains(&replayed), || format!("a start would replay to {replayed}"))?;
     let rest = block_on(stores.log.try_get_log_entries(applied + 1..committed + 1)).map_err(|e| e.to_string())?;
     block_on(apply(&mut stores.state, rest)).map_err(|e| e.to_string())?;
-    check_state(&stores, &history, committed)
+    check_state(&stores, &history, committed)?;
+    check_appendable(stores, crashed, last)
+}
+
+/// Nothing that the crash left behind may be in the way of later entries.
+fn check_appendable(mut stores: Stores, crashed: &CrashedRun, last: u64) -> Result<(), String> {
+    let next = test_entry(1000, last + 1);
+    block_on(stores.log.blocking_append([next.clone()])).map_err(|e| e.to_string())?;
+    drop(stores);
+    let found = Stores::rocks(&crashed.data())?.log.entries(last + 1, u64::MAX).map_err(|e| e.to_string())?;
+    ensure(found == [next], || format!("after {last} the log has {found:?}"))
 }
 
 fn check_state(stores: &Stores, history: &History, upto: u64) -> Result<(), String> {

@@ -15,7 +15,7 @@ use roost_raft::storage::marker::DiskMarker;
 use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::{LogEntry, TypeConfig, Vote};
 
-use crate::support::{Op, Stores, block_on, entry, log_id, rocks, rocks_with_budget, small_budget};
+use crate::support::{Op, Stores, block_on, entry, log_id, rocks_with_budget, small_budget};
 
 /// The snapshot that the `install` scenario receives: its term and its last index.
 pub const SNAPSHOT: (u64, u64) = (2, 100);
@@ -44,17 +44,20 @@ pub fn snapshot_entries() -> Vec<LogEntry> {
 fn scenario() {
     let Ok(scenario) = std::env::var("ROOST_CRASH_SCENARIO") else { return };
     let data = PathBuf::from(std::env::var("ROOST_CRASH_DATA").unwrap());
-    // Tiny tables in the `flush` scenario, so that RocksDB constantly flushes, compacts and drops log files.
-    let budget = RocksBudget { write_buffer_bytes: 256 << 10, ..small_budget() };
-    let mut engine = if scenario == "flush" { rocks_with_budget(&data, budget) } else { rocks(&data) }.unwrap();
+    // Tiny tables and segments, so that they are constantly flushed, compacted and dropped.
+    let write_buffer_bytes = if scenario == "padded" { 1 << 20 } else { 64 << 10 };
+    let mut engine = rocks_with_budget(&data, RocksBudget { write_buffer_bytes, ..small_budget() }).unwrap();
     if std::env::var("ROOST_CRASH_LIE").is_ok() {
         engine = Arc::new(NoSyncEngine(engine));
     }
     DiskMarker::open(engine.as_ref(), 1).unwrap();
-    let stores = Stores::open(engine, &data).unwrap();
+    let stores = Stores::open_unconverted(engine, &data).unwrap();
     match scenario.as_str() {
-        "log" => block_on(log(stores, &data, 16)),
-        "flush" => block_on(log(stores, &data, 240)),
+        "rows" => block_on(log(stores, &data, 16, None)),
+        "log" => block_on(log(stores, &data, 16, Some(2))),
+        "convert" => block_on(log(stores, &data, 8, Some(5))),
+        "flush" => block_on(log(stores, &data, 240, Some(40))),
+        "padded" => block_on(small_appends(stores)),
         "install" => block_on(install(stores, &data)),
         "reopen" => {}
         other => panic!("no scenario {other}"),
@@ -96,10 +99,12 @@ async fn append(stores: &mut Stores, term: u64, indexes: RangeInclusive<u64>) {
 
 async fn apply(stores: &mut Stores, term: u64, indexes: RangeInclusive<u64>) {
     report(format!("apply {term} {} {}", indexes.start(), indexes.end()));
+    stores.log.save_committed(Some(log_id(term, *indexes.end()))).await.unwrap();
     stores.apply(indexes.map(|index| test_entry(term, index)).collect()).await.unwrap();
 }
 
-async fn log(mut stores: Stores, data: &Path, rounds: u64) {
+/// The log moves to files in the middle of the round `converted_in`.
+async fn log(mut stores: Stores, data: &Path, rounds: u64, converted_in: Option<u64>) {
     let mut term = 1;
     let mut last = 0;
     vote(&mut stores, term).await;
@@ -108,6 +113,9 @@ async fn log(mut stores: Stores, data: &Path, rounds: u64) {
         append(&mut stores, term, last + 1..=next).await;
         apply(&mut stores, term, last + 1..=next).await;
         last = next;
+        if converted_in == Some(round) && round % 6 != 5 {
+            stores.log.use_files();
+        }
         if round % 4 == 3 {
             let built = stores.state.get_snapshot_builder().await.build_snapshot().await.unwrap();
             let mut file = std::fs::File::create(data.join("built.snapshot")).unwrap();
@@ -122,7 +130,11 @@ async fn log(mut stores: Stores, data: &Path, rounds: u64) {
         }
         if round % 6 == 5 {
             // The entries of a deposed leader are replaced by those of its successor.
-            append(&mut stores, term, last + 1..=last + 3).await;
+            append(&mut stores, term, last + 1..=last + 2).await;
+            if converted_in == Some(round) {
+                stores.log.use_files();
+            }
+            append(&mut stores, term, last + 3..=last + 9).await;
             report(format!("truncate {last}"));
             let last_term = stores.log.entries(last, last + 1).unwrap()[0].log_id;
             stores.log.truncate_after(Some(last_term)).await.unwrap();
@@ -133,8 +145,18 @@ async fn log(mut stores: Stores, data: &Path, rounds: u64) {
     }
 }
 
+/// So many small entries share a segment that the later ones replace its padding.
+async fn small_appends(mut stores: Stores) {
+    vote(&mut stores, 1).await;
+    stores.log.use_files();
+    for index in 1..=20 {
+        append(&mut stores, 1, index..=index).await;
+    }
+}
+
 async fn install(mut stores: Stores, data: &Path) {
     vote(&mut stores, 1).await;
+    stores.log.use_files();
     append(&mut stores, 1, 1..=INDEX_BEFORE_INSTALL).await;
     apply(&mut stores, 1, 1..=INDEX_BEFORE_INSTALL).await;
     let dir = data.join("snapshots");
@@ -193,6 +215,18 @@ impl Engine for NoSyncEngine {
 
     fn sync(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    fn write_unlogged(&self, batch: Batch) -> io::Result<()> {
+        self.0.write_unlogged(batch)
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.0.flush()
+    }
+
+    fn log_segment_bytes(&self) -> u64 {
+        self.0.log_segment_bytes()
     }
 
     fn pin(&self) -> Arc<dyn Read> {

@@ -10,6 +10,9 @@ use tempfile::TempDir;
 use super::journal::Journal;
 use crate::support::copy_dir;
 
+/// More than the header of any record, and less than a whole one.
+const TORN_BYTES: u64 = 60;
+
 /// The disk and output that a crashed child process left behind.
 pub struct CrashedRun {
     root: TempDir,
@@ -65,11 +68,20 @@ impl CrashedRun {
     /// Returns a copy of the disk after a power loss: every file for which `lost` returns true ends where it was last
     /// synced.
     pub fn lose_power(&self, lost: impl Fn(&Path) -> bool) -> CrashedRun {
+        self.copy_and_cut(|path, synced, _| lost(path).then_some(synced))
+    }
+
+    /// Like [`Self::lose_power`], but the first bytes of each unsynced write have reached the disk.
+    pub fn tear_writes(&self) -> CrashedRun {
+        self.copy_and_cut(|_, synced, whole| Some(whole.min(synced + TORN_BYTES)))
+    }
+
+    fn copy_and_cut(&self, cut: impl FnMut(&Path, u64, u64) -> Option<u64>) -> CrashedRun {
         let root = tempfile::tempdir().unwrap();
         let copy = CrashedRun { root, output: self.output.clone(), aborted: self.aborted };
         copy_dir(&self.data(), &copy.data());
         let journal = Journal::read(&self.journal()).unwrap();
-        journal.lose_power(&copy.data(), &self.data(), |path, synced, _| lost(path).then_some(synced)).unwrap();
+        journal.lose_power(&copy.data(), &self.data(), cut).unwrap();
         copy
     }
 }

@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use std::fmt::Write;
 use std::fs;
 use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Size of the two slots of `synced.mark` (the mark), the file that records how far the Raft log is durable.
@@ -16,15 +18,21 @@ const MARK: &str = "synced.mark";
 pub struct Journal {
     /// Each file's size at its last sync.
     sizes: HashMap<PathBuf, u64>,
+    /// What was written in place since then. It replaced zeros, or lies beyond that size.
+    overwritten: HashMap<PathBuf, Range<u64>>,
     /// The mark at its last sync and after every later write. The kernel may write pages back at any time, so the disk
     /// may contain any of these versions.
     marks: Vec<[u8; MARK_BYTES]>,
 }
 
 impl Journal {
+    fn empty() -> Self {
+        Journal { sizes: HashMap::new(), overwritten: HashMap::new(), marks: vec![[0; MARK_BYTES]] }
+    }
+
     /// Reads the journal; a missing file counts as an empty one. An incomplete last line is ignored.
     pub fn read(path: &Path) -> io::Result<Self> {
-        let mut journal = Journal { sizes: HashMap::new(), marks: vec![[0; MARK_BYTES]] };
+        let mut journal = Journal::empty();
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(journal),
             read => read?,
@@ -40,6 +48,11 @@ impl Journal {
                         journal.marks = vec![latest];
                     }
                     journal.sizes.insert(PathBuf::from(path), size.parse().map_err(|_| strange())?);
+                    journal.overwritten.remove(Path::new(path));
+                }
+                ["P", from, to, path] => {
+                    let range = from.parse().map_err(|_| strange())?..to.parse().map_err(|_| strange())?;
+                    journal.overwritten.entry(PathBuf::from(path)).or_insert(range.clone()).end = range.end;
                 }
                 ["R", from, to] => {
                     let size = journal.sizes.remove(Path::new(from)).unwrap_or(0);
@@ -47,6 +60,7 @@ impl Journal {
                 }
                 ["T" | "U", path] => {
                     journal.sizes.remove(Path::new(path));
+                    journal.overwritten.remove(Path::new(path));
                 }
                 ["W", offset, hex] => {
                     let mut mark = journal.latest_mark();
@@ -96,6 +110,14 @@ impl Journal {
             let whole = handle.metadata()?.len();
             let original = known_as.join(file.strip_prefix(data).unwrap_or(&file));
             let synced = self.sizes.get(&original).copied().unwrap_or(0).min(whole);
+            if let Some(range) = self.overwritten.get(&original) {
+                let end = range.end.min(whole);
+                if let Some(left) = cut(&file, range.start.min(end), end) {
+                    handle.write_all_at(&vec![0; (end - left) as usize], left)?;
+                    handle.set_len(synced.max(left))?;
+                }
+                continue;
+            }
             match cut(&file, synced, whole) {
                 Some(_) if name == MARK => fs::write(&file, self.strictest_mark())?,
                 Some(left) if left < whole => handle.set_len(left)?,
@@ -110,7 +132,7 @@ impl Journal {
 impl Journal {
     /// Returns the journal of a disk whose entire content is durable, as after a power loss.
     pub fn of_disk(data: &Path) -> io::Result<Self> {
-        let mut journal = Journal { sizes: HashMap::new(), marks: vec![[0; MARK_BYTES]] };
+        let mut journal = Journal::empty();
         for file in files(data)? {
             if file.ends_with(MARK) {
                 let mut mark = [0; MARK_BYTES];

@@ -41,6 +41,38 @@ fn an_acknowledged_append_survives() {
 }
 
 #[test]
+fn an_acknowledged_append_survives_as_a_row() {
+    crash_at_each("rows", &["log.after_append", "wal.after_sync", "log.truncated"], &[1, 2], check_log);
+}
+
+#[test]
+fn segments_begin_and_end_whole() {
+    crash_at_each("log", &["log.segment_ended", "log.segment_started", "log.segment_removed"], &[1, 2], check_log);
+}
+
+fn lose_power_at_each_write(scenario: &str) {
+    for write in 1.. {
+        let crashed = run(scenario, "none", &[("ROOST_POWER_FAILS_AT", &write.to_string())]);
+        for (disk, kind) in [(crashed.lose_power(|_| true), "lost"), (crashed.tear_writes(), "torn")] {
+            check_log(&disk).unwrap_or_else(|reason| panic!("{write}, {kind}: {reason}; {:?}", crashed.output));
+        }
+        if !crashed.aborted {
+            return assert!(write > 40, "the scenario has only {write} writes");
+        }
+    }
+}
+
+#[test]
+fn the_power_fails_at_each_write_of_a_log_that_converts() {
+    lose_power_at_each_write("convert");
+}
+
+#[test]
+fn the_power_fails_at_each_write_into_the_padding() {
+    lose_power_at_each_write("padded");
+}
+
+#[test]
 fn an_acknowledged_vote_survives() {
     crash_at_each("log", &["log.vote_written"], &[1, 2, 3], check_log);
 }
@@ -51,7 +83,7 @@ fn the_state_is_a_prefix_of_the_log_wherever_apply_dies() {
 }
 
 #[test]
-fn a_purge_or_truncation_needs_no_sync_and_never_makes_the_disk_look_lossy() {
+fn a_purge_or_truncation_never_makes_the_disk_look_lossy() {
     crash_at_each("log", &["log.purged", "log.mark_lowered", "log.truncated"], &[1, 2], check_log);
 }
 
@@ -101,7 +133,7 @@ fn a_run_without_a_crash_is_complete() {
 
 #[test]
 fn a_disk_that_ignores_syncs_is_detected() {
-    let crashed = run("log", "log.before_append:9", &[("ROOST_CRASH_LIE", "1")]);
+    let crashed = run("rows", "log.before_append:9", &[("ROOST_CRASH_LIE", "1")]);
     assert!(crashed.aborted);
     let everything_lost = crashed.lose_power(|_| true);
     let reason = check_log(&everything_lost).unwrap_err();

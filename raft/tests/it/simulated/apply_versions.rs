@@ -7,11 +7,12 @@ use roost_raft::error::ProposeError;
 use roost_raft::host::HostConfig;
 use roost_raft::kv::{Read, Space, Txn};
 use roost_raft::machine::{ApplyContext, Machine};
+use roost_raft::storage::marker::DiskMarker;
 use tokio::time::{Instant, sleep};
 
 use super::harness::{Disk, SimulatedCluster, SimulatedHost, eventually, run_machine};
 use crate::cluster::harness::proposal;
-use crate::support::Op;
+use crate::support::{Op, segments};
 
 /// Stores the apply version of each command, with the command as the key.
 #[derive(Clone, Copy)]
@@ -27,6 +28,7 @@ impl<const REPLAYED: u32, const SERVED: u32, const NEWEST: u32> Machine for Rele
     const APPLY_VERSION: u32 = NEWEST;
     const OLDEST_REPLAYED_VERSION: u32 = REPLAYED;
     const OLDEST_SERVED_VERSION: u32 = SERVED;
+    const LOG_FILES_VERSION: u32 = 13;
 
     fn apply(&self, context: &ApplyContext, command: &[u8], txn: &mut Txn<'_>, _: &mut Vec<()>) -> io::Result<Vec<u8>> {
         txn.put(Space::STATE, command, context.apply_version.to_be_bytes());
@@ -93,6 +95,29 @@ fn a_majority_replays_the_tail_and_serves_but_the_newest_version_waits_for_all()
             assert_eq!(executed_by(host, "later").await, 12);
         }
     });
+}
+
+#[test]
+fn a_disk_converts_only_once_a_rollback_is_ruled_out() {
+    let disks: Vec<Disk> = (0..3).map(|_| Disk::new()).collect();
+    let write_and_look = |tune: fn(&mut HostConfig), key: &'static str| {
+        run_machine(CURRENT, disks.clone(), tune, async move |cluster| {
+            sleep(IDLE_TIME).await;
+            cluster.leader().await.propose(proposal(&put(key))).await.unwrap();
+            for host in cluster.hosts.values() {
+                assert_eq!(executed_by(host, "held").await, 12);
+            }
+        });
+        let look = |disk: &Disk| {
+            disk.engine.lose_unsynced();
+            (DiskMarker::read(&disk.engine).unwrap().unwrap().format, !segments(disk.dir.path()).is_empty())
+        };
+        disks.iter().map(look).collect::<Vec<_>>()
+    };
+    let one_holds = |config: &mut HostConfig| config.apply_version_max = (config.node_id == 2).then_some(12);
+    assert_eq!(write_and_look(one_holds, "held"), [(1, false); 3]);
+    assert_eq!(write_and_look(no_tuning, "converted"), [(2, true); 3]);
+    assert_eq!(write_and_look(no_tuning, "restarted"), [(2, true); 3]);
 }
 
 #[test]

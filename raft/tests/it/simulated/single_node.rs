@@ -40,6 +40,34 @@ fn acknowledged_writes_survive_the_loss_of_unsynced_data() {
 }
 
 #[test]
+fn a_start_replays_the_committed_entries_before_any_election() {
+    let disk = Disk::new();
+    run_single_node(disk.clone(), async |host| {
+        wait_for_leadership(&host).await;
+        for key in 0..100_u8 {
+            host.propose(proposal(&Op::put([key], "value"))).await.unwrap();
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+    disk.engine.lose_unsynced();
+    assert_eq!(disk.engine.get(Space::STATE, &[0]).unwrap(), None, "the state was only in memory");
+    let found = run_single_node(disk, async |host| host.view().unwrap().get(Space::STATE, &[98]).unwrap());
+    assert_eq!(found.as_deref(), Some(&b"value"[..]));
+}
+
+#[test]
+fn a_stop_leaves_nothing_to_replay() {
+    let disk = Disk::new();
+    run_single_node(disk.clone(), async |host| {
+        wait_for_leadership(&host).await;
+        host.propose(proposal(&Op::put("key", "value"))).await.unwrap();
+        host.stop().await;
+    });
+    disk.engine.lose_unsynced();
+    assert!(disk.engine.get(Space::STATE, b"key").unwrap().is_some());
+}
+
+#[test]
 fn a_read_without_a_leader_waits_instead_of_spinning() {
     let disk = Disk::new();
     run_single_node(disk.clone(), async |host| wait_for_leadership(&host).await);
