@@ -158,8 +158,8 @@
 //! | space       | key                                    | value                                                |
 //! |-------------|----------------------------------------|------------------------------------------------------|
 //! | `KEYS`      | the user's                             | `KeyRow`                                             |
-//! | `REVISIONS` | main, sub revision i64 big-endian      | `mvccpb.KeyValue`; only the key for a deletion       |
-//! | `VERSIONS`  | escaped key, main, sub revision        | empty; one byte for a deletion                       |
+//! | `REVISIONS` | main, sub revision i64 big-endian      | `mvccpb.KeyValue` (a deletion: its key), `ChangeHead` |
+//! | `VERSIONS`  | escaped key, main, sub revision        | empty, but not for a deletion; only some changes     |
 //! | `VERSIONS`  | two zeros, the key of a table's row    | the wording of that row's rejection                  |
 //!
 //! Counts (totals, database use, channel use, `Collection.partitions` and `.aliases`, `Clock.retired`) change in the

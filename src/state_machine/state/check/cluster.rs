@@ -11,6 +11,8 @@ use crate::state::cluster::backup::{BACKUP_REGISTRY, BACKUPS, cuts, removals};
 use crate::state::engine::tables::*;
 use crate::state::engine::wording;
 use crate::state::keyspace;
+use crate::state::keyspace::rows::{Revision, key_space};
+use crate::state::keyspace::versions::{self, Previous};
 
 const REVISION_KEY_BYTES: usize = 16;
 
@@ -26,6 +28,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     check_replies(checker);
     check_events(checker);
     check_keys(checker);
+    check_history(checker);
     check_workers(checker);
     check_backups(checker);
     check_settings(checker);
@@ -72,6 +75,9 @@ fn check_keys(checker: &mut Checker<'_>) {
     checker.for_each_raw(Space::KEYS, |row, key, value| {
         let value = store::KeyRow::decode(value)?;
         newest = newest.max(value.mod_revision);
+        if let Some(rev) = versions::chain_end(&value) {
+            row.require(row.read.get(Space::REVISIONS, &rev.key())?.is_some(), "its change is missing in the history");
+        }
         if value.lease != 0 {
             row.require_key(&LEASES, &value.lease)?;
             row.require_key(&LEASE_KEYS, &(value.lease, key.to_vec()))?;
@@ -88,14 +94,25 @@ fn check_keys(checker: &mut Checker<'_>) {
         row.require(has_lease, "the key is missing or has another lease");
         Ok(())
     });
+}
+
+fn check_history(checker: &mut Checker<'_>) {
+    checker.for_each_raw(Space::REVISIONS, |row, key, value| {
+        if let Previous::Linked { rev, .. } = versions::previous(&store::ChangeHead::decode(value)?)
+            && Revision::parse(key)?.main > key_space(row.read)?.compacted
+        {
+            row.require(row.read.get(Space::REVISIONS, &rev.key())?.is_some(), "the change before it is missing");
+        }
+        Ok(())
+    });
     checker.for_each_raw(Space::VERSIONS, |row, key, _| {
         if let Some(owner_key) = wording::to_row_key(Space::VERSIONS, key) {
             row.require(row.read.get(Space::STATE, owner_key)?.is_some(), "it is the wording of a missing row");
             return Ok(());
         }
         let revision = key.last_chunk::<REVISION_KEY_BYTES>().map_or(&[][..], |revision| revision);
-        // The sweeper deletes a superseded version's revision before the version itself.
-        let is_valid = row.read.get(Space::REVISIONS, revision)?.is_some() || keyspace::is_superseded(row.read, key)?;
+        // Earlier releases delete a superseded version's revision before the version itself.
+        let is_valid = row.read.get(Space::REVISIONS, revision)?.is_some() || versions::is_superseded(row.read, key)?;
         row.require(is_valid, "its revision is missing in the history");
         Ok(())
     });

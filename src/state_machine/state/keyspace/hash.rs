@@ -2,10 +2,13 @@
 
 use std::ops::ControlFlow;
 
+use prost::Message;
 use roost_machine::kv::{KeyRange, Read, Space};
 
 use super::error::{KeyspaceError, MvccError};
-use super::rows::{KeySpan, Revision, Revisions, decode_change, key_space, version_prefix, walk_at};
+use super::past::walk_at;
+use super::rows::{KeySpan, Revision, Revisions, decode, key_space};
+use super::versions::{is_tombstone, put_before};
 use crate::pb::etcd::kv;
 
 /// The name of the bucket in which etcd keeps its history.
@@ -35,14 +38,14 @@ pub fn hash(read: &dyn Read, revision: i64) -> Result<KeyspaceHash, MvccError> {
     let until = if revision == 0 { current } else { revision.max(-1) };
     // Below the compaction revision, hash only the versions still readable at `until`. If no key exists at `until`,
     // etcd hashes everything that compaction keeps.
-    let readable_at = if has_keys_at(read, until)? { until } else { compacted };
+    let readable_at = if until >= compacted && has_keys_at(read, until)? { until } else { compacted };
     let mut crc = Crc32c::default();
     crc.update(BUCKET);
     let end = Revision::new(until.saturating_add(1), 0).key();
     read.scan(Space::REVISIONS, KeyRange::new(&[], &end), false, &mut |key, row| {
         let rev = Revision::parse(key)?;
-        let change = decode_change(row)?;
-        let is_tombstone = change.version == 0;
+        let change: kv::KeyValue = decode(row)?;
+        let is_tombstone = is_tombstone(change.version);
         if rev.main <= compacted && (is_tombstone || !is_newest(read, &change, rev, readable_at)?) {
             return Ok(ControlFlow::Continue(()));
         }
@@ -52,7 +55,8 @@ pub fn hash(read: &dyn Read, revision: i64) -> Result<KeyspaceHash, MvccError> {
         if is_tombstone {
             crc.update(b"t");
         }
-        crc.update(row);
+        // The row also has a pointer, which etcd lacks.
+        crc.update(&change.encode_to_vec());
         Ok(ControlFlow::Continue(()))
     })?;
     let compact_revision = if compacted == 0 { NEVER_COMPACTED } else { compacted };
@@ -70,15 +74,8 @@ fn has_keys_at(read: &dyn Read, revision: i64) -> Result<bool, MvccError> {
 
 /// Whether the key has no later version up to `revision`.
 fn is_newest(read: &dyn Read, change: &kv::KeyValue, rev: Revision, revision: i64) -> std::io::Result<bool> {
-    let prefix = version_prefix(&change.key);
-    let after = [prefix.as_slice(), &Revision::new(rev.main, rev.sub + 1).key()].concat();
-    let end = [prefix.as_slice(), &Revision::new(revision.saturating_add(1), 0).key()].concat();
-    let mut newest = true;
-    read.scan(Space::VERSIONS, KeyRange::new(&after, &end), false, &mut |_, _| {
-        newest = false;
-        Ok(ControlFlow::Break(()))
-    })?;
-    Ok(newest)
+    let newest = put_before(read, &change.key, Revision::new(revision.saturating_add(1), 0))?;
+    Ok(newest.is_some_and(|newest| newest.rev == rev))
 }
 
 /// CRC-32C (Castagnoli), reflected, as in iSCSI.

@@ -6,11 +6,11 @@ use std::ops::{Bound, ControlFlow};
 use roost_machine::kv::{KeyRange, Read, Space, Txn};
 
 use super::error::{KeyspaceError, MvccError};
-use super::rows::{
-    KeySpan, Revision, Revisions, corrupt, decode_change, key_space, read_change, version_before, version_prefix,
-};
+use super::rows::{KeySpan, Revision, Revisions, corrupt, decode, key_space};
+use super::versions::{Previous, StoredChange, for_each_change, is_tombstone, previous, put_before};
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;
+use crate::pb::store::ChangeHead;
 use crate::state::engine::limits::RECLAIM_BYTES;
 use crate::state::engine::tables::KEY_SPACE;
 
@@ -24,18 +24,8 @@ pub fn skip_revisions(txn: &mut Txn<'_>, margin: i64) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn is_tombstone(change: &kv::KeyValue) -> bool {
-    // A put increments the version, so the version is at least 1.
-    change.version == 0
-}
-
-/// Whether the key did not exist before the change.
-pub(crate) fn is_creation(change: &kv::KeyValue) -> bool {
-    change.version == 1
-}
-
 pub(crate) struct ChangePage {
-    pub changes: Vec<(Revision, kv::KeyValue)>,
+    pub changes: Vec<(Revision, ChangeHead)>,
     /// The first change after the page, or `None` if the page reaches its last revision.
     pub next: Option<Revision>,
 }
@@ -46,15 +36,14 @@ pub(crate) fn read_page(read: &dyn Read, from: Revision, last: i64, max_rows: us
     let to = Revision::new(last.saturating_add(1), 0).key();
     let mut page = ChangePage { changes: Vec::new(), next: None };
     let mut bytes = 0;
-    read.scan(Space::REVISIONS, KeyRange::new(&from, &to), false, &mut |key, row| {
+    read.scan_uncached(Space::REVISIONS, KeyRange::new(&from, &to), &mut |key, row| {
         let rev = Revision::parse(key)?;
         if page.changes.len() >= max_rows || bytes >= RECLAIM_BYTES {
             page.next = Some(rev);
             return Ok(ControlFlow::Break(()));
         }
         bytes += row.len();
-        let change = decode_change(row)?;
-        page.changes.push((rev, kv::KeyValue { value: Vec::new(), ..change }));
+        page.changes.push((rev, decode(row)?));
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(page)
@@ -110,45 +99,29 @@ pub(super) fn changes(
     let max_bytes = query.max_bytes;
     let mut batcher = EventBatcher { visit, main: query.from, events: Vec::new(), bytes: 0, max_bytes };
     let mut next = None;
-    let mut add = |rev: Revision, change: &mut dyn FnMut() -> io::Result<Option<kv::KeyValue>>, bytes: usize| {
+    let mut add = |rev: Revision, row: &[u8]| {
         if !batcher.advance_to(rev.main) {
             next = Some(rev.main);
             return Ok(ControlFlow::Break(()));
         }
-        batcher.bytes += bytes;
-        if let Some(change) = change()? {
-            let prev_kv = if query.with_prev && rev.main > revisions.compacted && !is_creation(&change) {
-                // The value before the revision, not before an earlier change of the same command.
-                previous_kv(read, &change.key, Revision::new(rev.main, 0))?
-            } else {
-                None
-            };
+        batcher.bytes += row.len();
+        let change: kv::KeyValue = decode(row)?;
+        if query.span.contains(&change.key) {
+            let wants_prev = query.with_prev && rev.main > revisions.compacted && change.version != 1;
+            let prev_kv = if wants_prev { previous_kv(read, &change.key, rev, row)? } else { None };
             batcher.bytes += prev_kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
             batcher.events.push(event(rev, change, prev_kv));
         }
         Ok(ControlFlow::Continue(()))
     };
-    let from = Revision::new(query.from, 0).key();
+    let from = Revision::new(query.from, 0);
     match query.span.single_key() {
-        // For a single key, scan its own versions instead of all changes.
-        Some(key) => {
-            let prefix = version_prefix(key);
-            let start = [prefix.as_slice(), &from].concat();
-            let end = [prefix.as_slice(), &[0xff; 16]].concat();
-            read.scan(Space::VERSIONS, KeyRange::new(&start, &end), false, &mut |row, _| {
-                let rev = Revision::parse(row.get(prefix.len()..).unwrap_or_default())?;
-                let change = read_change(read, rev)?;
-                let bytes = change.key.len() + change.value.len();
-                let mut change = Some(change);
-                add(rev, &mut || Ok(change.take()), bytes)
-            })?;
-        }
+        // For a single key, read its own versions instead of all changes.
+        Some(key) => for_each_change(read, key, from, &mut |change| add(change.rev, &change.row))?,
         None => {
+            let from = from.key();
             let range = KeyRange { from: Bound::Included(&from), to: Bound::Unbounded };
-            read.scan(Space::REVISIONS, range, false, &mut |row, value| {
-                let change = &mut || Ok(Some(decode_change(value)?).filter(|kv| query.span.contains(&kv.key)));
-                add(Revision::parse(row)?, change, value.len())
-            })?;
+            read.scan(Space::REVISIONS, range, false, &mut |key, row| add(Revision::parse(key)?, row))?;
         }
     }
     if next.is_none() {
@@ -158,7 +131,7 @@ pub(super) fn changes(
 }
 
 fn event(rev: Revision, change: kv::KeyValue, prev_kv: Option<kv::KeyValue>) -> kv::Event {
-    let (kind, kv) = if is_tombstone(&change) {
+    let (kind, kv) = if is_tombstone(change.version) {
         (EventType::Delete, kv::KeyValue { mod_revision: rev.main, ..change })
     } else {
         (EventType::Put, change)
@@ -166,10 +139,12 @@ fn event(rev: Revision, change: kv::KeyValue, prev_kv: Option<kv::KeyValue>) -> 
     kv::Event { r#type: kind.into(), kv: Some(kv), prev_kv }
 }
 
-/// Returns the value of the key before a change.
-fn previous_kv(read: &dyn Read, key: &[u8], rev: Revision) -> io::Result<Option<kv::KeyValue>> {
-    match version_before(read, key, rev)? {
-        Some((prev, false)) => read_change(read, prev).map(Some),
-        _ => Ok(None),
-    }
+/// Returns the value of the key before the change's revision, not before an earlier change of the same command.
+fn previous_kv(read: &dyn Read, key: &[u8], rev: Revision, row: &[u8]) -> io::Result<Option<kv::KeyValue>> {
+    let end = Revision::new(rev.main, 0);
+    let put = match previous(&decode(row)?) {
+        Previous::Linked { rev, .. } if rev < end => Some(StoredChange::read(read, rev)?),
+        _ => put_before(read, key, end)?,
+    };
+    put.map(|put| put.key_value()).transpose()
 }

@@ -8,7 +8,8 @@ use roost_machine::kv::Read;
 
 use super::budget::Budget;
 use super::error::{KeyspaceError, MvccError};
-use super::rows::{KeySpan, Revisions, walk, walk_at};
+use super::past::walk_at;
+use super::rows::{KeySpan, Revisions, walk};
 use crate::pb::etcd::api::range_request::{SortOrder, SortTarget};
 use crate::pb::etcd::api::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::pb::etcd::kv::KeyValue;

@@ -45,7 +45,7 @@ pub(super) fn run_write<Request: Message + Default, Response: Message>(
 ) -> Result<Refusable<Written>, ApplyError> {
     refusable(ctx, |ctx| {
         let request = decode(request)?;
-        let mut writer = Writer::new(ctx.txn)?;
+        let mut writer = Writer::for_request(ctx.txn, ctx.rules)?;
         let response = write(&mut writer, request, &mut Budget::for_command())?;
         writer.finish(ctx.events, ctx.now_ms)?;
         Ok(Written { response: Some(response.encode_to_vec()) })

@@ -1,21 +1,16 @@
-//! The MVCC storage layout, and scans at any revision. `KEYS` maps a key to its current value, `REVISIONS` maps a
-//! revision to its change (etcd's key bucket), and `VERSIONS` lists the revisions of each key (etcd's key index).
+//! The MVCC storage layout, and scans of the current keys. `KEYS` maps a key to its current value, `REVISIONS` maps a
+//! revision to its change (etcd's key bucket), and `VERSIONS` lists some revisions of each key (versions.rs).
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
 
 use prost::Message;
-use roost_machine::kv::{KeyRange, Read, Space, Txn, prefix_end};
+use roost_machine::kv::{KeyRange, Read, Space, Txn};
 
 use crate::pb::etcd::kv;
 use crate::pb::store;
 use crate::state::engine::tables::KEY_SPACE;
 use crate::state::engine::violation::violation;
-
-/// The value of a deletion's row in `VERSIONS`. A put's row has an empty value.
-pub(super) const TOMBSTONE: &[u8] = &[1];
-/// How many rows a scan steps over before it seeks instead.
-pub(super) const SEEK_THRESHOLD: usize = 32;
 
 /// The position of one change: the main revision, and its index among the changes of that revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +20,9 @@ pub(crate) struct Revision {
 }
 
 impl Revision {
+    /// After all changes.
+    pub const END: Revision = Revision { main: i64::MAX, sub: i64::MAX };
+
     pub fn new(main: i64, sub: i64) -> Self {
         Revision { main, sub }
     }
@@ -56,8 +54,9 @@ pub(super) fn corrupt(what: &'static str) -> io::Error {
     violation(format!("key space: {what}"), None)
 }
 
-fn decode_error(error: prost::DecodeError) -> io::Error {
-    violation("key space: a row does not decode".to_owned(), Some(&error))
+/// Decodes a row of `KEYS` or `REVISIONS`.
+pub(super) fn decode<T: Message + Default>(row: &[u8]) -> io::Result<T> {
+    T::decode(row).map_err(|error| violation("key space: a row does not decode".to_owned(), Some(&error)))
 }
 
 /// Returns the prefix of a key's rows in `VERSIONS`. Prefixes sort as the keys do, and none is a prefix of another.
@@ -87,7 +86,7 @@ pub(super) fn split_version(row: &[u8]) -> io::Result<(&[u8], Revision)> {
     Ok((escaped, Revision::parse(revision)?))
 }
 
-fn unescape(escaped: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) fn unescape(escaped: &[u8]) -> io::Result<Vec<u8>> {
     let mut rest = escaped.strip_suffix(&[0, 1]).ok_or_else(|| corrupt("a version's key is not terminated"))?.iter();
     let mut key = Vec::with_capacity(escaped.len());
     while let Some(&byte) = rest.next() {
@@ -105,50 +104,13 @@ pub(crate) fn key_space(read: &dyn Read) -> io::Result<store::KeySpace> {
     Ok(KEY_SPACE.get(read, &())?.unwrap_or_else(initial))
 }
 
-pub(super) fn decode_row(row: &[u8]) -> io::Result<store::KeyRow> {
-    store::KeyRow::decode(row).map_err(decode_error)
-}
-
-pub(super) fn decode_change(row: &[u8]) -> io::Result<kv::KeyValue> {
-    kv::KeyValue::decode(row).map_err(decode_error)
-}
-
 pub(super) fn key_value(key: Vec<u8>, row: store::KeyRow) -> kv::KeyValue {
-    let store::KeyRow { create_revision, mod_revision, version, value, lease } = row;
+    let store::KeyRow { create_revision, mod_revision, version, value, lease, mod_sub: _ } = row;
     kv::KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
 pub(super) fn current(read: &dyn Read, key: &[u8]) -> io::Result<Option<store::KeyRow>> {
-    read.get(Space::KEYS, key)?.map(|row| decode_row(&row)).transpose()
-}
-
-pub(super) fn read_change(read: &dyn Read, rev: Revision) -> io::Result<kv::KeyValue> {
-    match read.get(Space::REVISIONS, &rev.key())? {
-        Some(row) => decode_change(&row),
-        None => Err(corrupt("a version's row is missing in the history")),
-    }
-}
-
-/// Returns the newest version of a key below `end`, and whether it is a deletion.
-pub(crate) fn version_before(read: &dyn Read, key: &[u8], end: Revision) -> io::Result<Option<(Revision, bool)>> {
-    newest_version(read, &version_prefix(key), end)
-}
-
-/// Whether the row with this `VERSIONS` key is superseded by a later version at or below the compaction revision.
-pub(crate) fn is_superseded(read: &dyn Read, row: &[u8]) -> io::Result<bool> {
-    let (escaped, rev) = split_version(row)?;
-    let end = Revision::new(key_space(read)?.compacted.saturating_add(1), 0);
-    Ok(newest_version(read, escaped, end)?.is_some_and(|(newest, _)| newest > rev))
-}
-
-fn newest_version(read: &dyn Read, escaped: &[u8], end: Revision) -> io::Result<Option<(Revision, bool)>> {
-    let to = [escaped, &end.key()].concat();
-    let mut found = None;
-    read.scan(Space::VERSIONS, KeyRange::new(escaped, &to), true, &mut |row, value| {
-        found = Some((split_version(row)?.1, value == TOMBSTONE));
-        Ok(ControlFlow::Break(()))
-    })?;
-    Ok(found)
+    read.get(Space::KEYS, key)?.map(|row| decode(&row)).transpose()
 }
 
 /// The keys of a request, in etcd's two fields: an empty end means a single key, and `\0` means no end.
@@ -168,6 +130,15 @@ impl<'a> KeySpan<'a> {
         self.end.is_empty().then_some(self.key)
     }
 
+    pub fn start(&self) -> &'a [u8] {
+        self.key
+    }
+
+    /// Returns the first key after a span of several keys, if there is one.
+    pub fn end(&self) -> Option<&'a [u8]> {
+        (!self.is_unbounded()).then_some(self.end)
+    }
+
     fn is_unbounded(&self) -> bool {
         self.end == [0]
     }
@@ -180,7 +151,7 @@ impl<'a> KeySpan<'a> {
     }
 
     /// Whether the end is not after the start, so that the span is empty.
-    fn is_inverted(&self) -> bool {
+    pub fn is_inverted(&self) -> bool {
         !self.end.is_empty() && !self.is_unbounded() && self.end <= self.key
     }
 
@@ -198,6 +169,8 @@ impl<'a> KeySpan<'a> {
 pub(super) type VisitKey<'v, E> =
     dyn FnMut(&[u8], &mut dyn FnMut() -> io::Result<kv::KeyValue>) -> Result<ControlFlow<()>, E> + 'v;
 
+type VisitRow<'v, E> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, E> + 'v;
+
 /// Visits the current keys in order.
 pub(super) fn walk<E: From<io::Error>>(
     read: &dyn Read,
@@ -205,103 +178,30 @@ pub(super) fn walk<E: From<io::Error>>(
     reverse: bool,
     visit: &mut VisitKey<'_, E>,
 ) -> Result<(), E> {
+    walk_rows(read, span, reverse, &mut |key, row| visit(key, &mut || Ok(key_value(key.to_vec(), decode(row)?))))
+}
+
+/// Like [`walk`], with each key's encoded `KeyRow`.
+pub(super) fn walk_rows<E: From<io::Error>>(
+    read: &dyn Read,
+    span: KeySpan<'_>,
+    reverse: bool,
+    visit: &mut VisitRow<'_, E>,
+) -> Result<(), E> {
     if let Some(key) = span.single_key() {
-        if let Some(row) = read.get(Space::KEYS, key)? {
-            let _ = visit(key, &mut || Ok(key_value(key.to_vec(), decode_row(&row)?)))?;
-        }
-        return Ok(());
+        return read.get(Space::KEYS, key)?.map_or(Ok(()), |row| visit(key, &row).map(drop));
     }
     if span.is_inverted() {
         return Ok(());
     }
     let mut result = Ok(());
-    read.scan(Space::KEYS, span.range(), reverse, &mut |key, row| match visit(key, &mut || {
-        Ok(key_value(key.to_vec(), decode_row(row)?))
-    }) {
-        Ok(flow) => Ok(flow),
-        Err(error) => {
+    read.scan(Space::KEYS, span.range(), reverse, &mut |key, row| {
+        visit(key, row).or_else(|error| {
             result = Err(error);
             Ok(ControlFlow::Break(()))
-        }
+        })
     })?;
     result
-}
-
-/// Visits the keys that existed at `revision`, in order.
-pub(super) fn walk_at<E: From<io::Error>>(
-    read: &dyn Read,
-    span: KeySpan<'_>,
-    revision: i64,
-    visit: &mut VisitKey<'_, E>,
-) -> Result<(), E> {
-    // The lowest position after the requested revision.
-    let end = Revision::new(revision.saturating_add(1), 0);
-    if let Some(key) = span.single_key() {
-        if let Some((rev, false)) = version_before(read, key, end)? {
-            let _ = visit(key, &mut || read_change(read, rev))?;
-        }
-        return Ok(());
-    }
-    if span.is_inverted() {
-        return Ok(());
-    }
-    let mut from = version_prefix(span.key);
-    let to = (!span.is_unbounded()).then(|| version_prefix(span.end));
-    loop {
-        let range =
-            KeyRange { from: Bound::Included(&from), to: to.as_deref().map_or(Bound::Unbounded, Bound::Excluded) };
-        let mut cursor = KeyCursor::default();
-        let mut should_seek = false;
-        let mut flow = Ok(ControlFlow::Continue(()));
-        read.scan(Space::VERSIONS, range, false, &mut |row, value| {
-            let (escaped, rev) = split_version(row)?;
-            if escaped != cursor.escaped {
-                flow = cursor.visit_newest(read, visit);
-                if !matches!(flow, Ok(ControlFlow::Continue(()))) {
-                    return Ok(ControlFlow::Break(()));
-                }
-                cursor = KeyCursor { escaped: escaped.to_vec(), newest: None, rows: 0 };
-            }
-            if rev < end {
-                cursor.newest = Some((rev, value == TOMBSTONE));
-            }
-            cursor.rows += 1;
-            should_seek = cursor.rows > SEEK_THRESHOLD;
-            Ok(if should_seek { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        })?;
-        if flow?.is_break() {
-            return Ok(());
-        }
-        if should_seek {
-            cursor.newest = newest_version(read, &cursor.escaped, end)?;
-        }
-        let last = cursor.visit_newest(read, visit)?;
-        match prefix_end(&cursor.escaped) {
-            Some(next) if should_seek && last.is_continue() => from = next,
-            _ => return Ok(()),
-        }
-    }
-}
-
-/// The current key of a scan over versions.
-#[derive(Default)]
-struct KeyCursor {
-    escaped: Vec<u8>,
-    newest: Option<(Revision, bool)>,
-    rows: usize,
-}
-
-impl KeyCursor {
-    fn visit_newest<E: From<io::Error>>(
-        &self,
-        read: &dyn Read,
-        visit: &mut VisitKey<'_, E>,
-    ) -> Result<ControlFlow<()>, E> {
-        match self.newest {
-            Some((rev, false)) => visit(&unescape(&self.escaped)?, &mut || read_change(read, rev)),
-            _ => Ok(ControlFlow::Continue(())),
-        }
-    }
 }
 
 /// The current and compacted revisions. An empty key space is at revision 1, compacted at 0.

@@ -11,23 +11,42 @@ use super::budget::Budget;
 use super::error::{KeyspaceError, MvccError};
 use super::lease;
 use super::range::{KV_FRAMING_BYTES, header};
-use super::rows::{self, KeySpan, Revision, Revisions, TOMBSTONE, key_space, key_value, version_key, walk};
+use super::rows::{self, KeySpan, Revision, Revisions, decode, key_space, key_value, version_key, walk_rows};
+use super::versions::{deletion_value, is_indexed, link_to, put_change};
 use crate::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse};
 use crate::pb::etcd::kv;
 use crate::pb::store;
-use crate::state::Event;
 use crate::state::cluster::{settings, worker};
 use crate::state::engine::event::KeysChanged;
 use crate::state::engine::limits::{MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EVENT_BYTES};
 use crate::state::engine::tables::KEY_SPACE;
+use crate::state::{Event, Rules};
 
 const PREV_KV_OVERHEAD_BYTES: usize = 64;
+
+/// An existing key that is about to be deleted.
+struct DeletedKey {
+    key: Vec<u8>,
+    lease: i64,
+    link: store::ChangeHead,
+    index_value: Vec<u8>,
+    /// `None` if its value is not kept in memory, and so cannot be reported.
+    old: Option<store::KeyRow>,
+}
+
+impl DeletedKey {
+    fn new(key: Vec<u8>, old: store::KeyRow) -> Self {
+        DeletedKey { key, lease: old.lease, link: link_to(&old), index_value: deletion_value(&old), old: Some(old) }
+    }
+}
 
 /// The changes of one main revision. Reads at earlier revisions do not see them. [`Writer::finish`] makes the revision
 /// current.
 pub(super) struct Writer<'w, 't> {
     txn: &'w mut Txn<'t>,
     space: store::KeySpace,
+    /// Whether a put gives a chain to a key that has none (versions.rs).
+    starts_chains: bool,
     /// The number of changes so far, which is also the next sub revision.
     changed: i64,
     /// `None` once the events are too large to buffer.
@@ -41,9 +60,21 @@ pub(super) struct Writer<'w, 't> {
 
 impl<'w, 't> Writer<'w, 't> {
     pub fn new(txn: &'w mut Txn<'t>) -> io::Result<Self> {
-        let space = key_space(txn)?;
-        let events = Some(Vec::new());
-        Ok(Writer { txn, space, changed: 0, events, event_bytes: 0, sessions: Vec::new(), settings: Vec::new() })
+        Ok(Writer {
+            space: key_space(txn)?,
+            txn,
+            starts_chains: false,
+            changed: 0,
+            events: Some(Vec::new()),
+            event_bytes: 0,
+            sessions: Vec::new(),
+            settings: Vec::new(),
+        })
+    }
+
+    /// Returns a writer for a client's request. Roost's own writes are too few to gain from chains.
+    pub fn for_request(txn: &'w mut Txn<'t>, rules: Rules) -> io::Result<Self> {
+        Ok(Writer { starts_chains: rules.chains_versions(), ..Writer::new(txn)? })
     }
 
     pub fn read(&self) -> &dyn Read {
@@ -119,17 +150,21 @@ impl<'w, 't> Writer<'w, 't> {
         let rev = self.next_revision()?;
         self.track_key(&key);
         lease::attach(self.txn, &key, old.as_ref().map_or(0, |old| old.lease), lease);
+        let has_chain = self.starts_chains || old.as_ref().is_some_and(|old| old.mod_sub.is_some());
         let row = store::KeyRow {
             create_revision: old.as_ref().map_or(rev.main, |old| old.create_revision),
             mod_revision: rev.main,
             version: old.as_ref().map_or(0, |old| old.version) + 1,
             value,
             lease,
+            mod_sub: has_chain.then_some(rev.sub),
         };
         self.txn.put(Space::KEYS, key.as_slice(), row.encode_to_vec());
-        self.txn.put(Space::VERSIONS, version_key(&key, rev), Vec::new());
+        if is_indexed(&row) {
+            self.txn.put(Space::VERSIONS, version_key(&key, rev), Vec::new());
+        }
         let kv = key_value(key, row);
-        self.txn.put(Space::REVISIONS, rev.key(), kv.encode_to_vec());
+        put_change(self.txn, rev, &kv, &old.as_ref().map_or_default(link_to))?;
         self.push_event(kv::event::EventType::Put, kv, old);
         Ok(())
     }
@@ -146,58 +181,55 @@ impl<'w, 't> Writer<'w, 't> {
         let rows = self.collect_range(span, request.prev_kv, budget)?;
         let deleted = i64::try_from(rows.len()).unwrap_or(i64::MAX);
         let mut prev_kvs = Vec::new();
-        for (key, row, has_value) in rows {
+        for key in rows {
             if request.prev_kv {
-                prev_kvs.push(key_value(key.clone(), row.clone()));
+                prev_kvs.extend(key.old.clone().map(|old| key_value(key.key.clone(), old)));
             }
-            self.delete(key, row, has_value)?;
+            self.delete(key)?;
         }
         Ok(DeleteRangeResponse { header: header(self.revisions().current), deleted, prev_kvs })
     }
 
-    /// Returns the keys to delete with their rows, and whether a row still has its value. A large deletion must not
-    /// load all values into memory.
+    /// Returns the keys to delete. A large deletion must not load all values into memory.
     fn collect_range(
         &self,
         span: KeySpan<'_>,
         with_values: bool,
         budget: &mut Budget,
-    ) -> Result<Vec<(Vec<u8>, store::KeyRow, bool)>, MvccError> {
+    ) -> Result<Vec<DeletedKey>, MvccError> {
         let mut rows = Vec::new();
         let mut key_bytes = 0;
         let mut event_bytes = self.event_bytes;
-        walk(self.txn, span, false, &mut |key, load| {
+        walk_rows(self.txn, span, false, &mut |key, row| {
             budget.charge_key()?;
             key_bytes += key.len();
             if rows.len() >= MAX_CHANGED_KEYS || key_bytes > MAX_DELETED_KEY_BYTES {
                 return Err(MvccError::Rejected(KeyspaceError::TooManyKeys));
             }
-            let kv = load()?;
+            let old: store::KeyRow = decode(row)?;
             if with_values {
-                budget.charge_bytes(kv.encoded_len() + KV_FRAMING_BYTES)?;
+                budget.charge_bytes(key_value(key.to_vec(), old.clone()).encoded_len() + KV_FRAMING_BYTES)?;
             }
-            event_bytes += 2 * key.len() + kv.value.len();
-            let keep = with_values || event_bytes <= MAX_EVENT_BYTES;
-            let kv::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
-            let value = if keep { value } else { Vec::new() };
-            rows.push((key, store::KeyRow { create_revision, mod_revision, version, value, lease }, keep));
+            event_bytes += 2 * key.len() + old.value.len();
+            let mut deleted = DeletedKey::new(key.to_vec(), old);
+            deleted.old.take_if(|_| !with_values && event_bytes > MAX_EVENT_BYTES);
+            rows.push(deleted);
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(rows)
     }
 
-    /// Deletes an existing key. Without `has_value` the old value was not loaded and cannot be reported.
-    fn delete(&mut self, key: Vec<u8>, old: store::KeyRow, has_value: bool) -> Result<(), MvccError> {
+    fn delete(&mut self, DeletedKey { key, lease, link, index_value, old }: DeletedKey) -> Result<(), MvccError> {
         let rev = self.next_revision()?;
         self.track_key(&key);
-        lease::attach(self.txn, &key, old.lease, 0);
+        lease::attach(self.txn, &key, lease, 0);
         self.txn.delete(Space::KEYS, key.as_slice());
-        self.txn.put(Space::VERSIONS, version_key(&key, rev), TOMBSTONE);
+        self.txn.put(Space::VERSIONS, version_key(&key, rev), index_value);
         let mut tombstone = kv::KeyValue { key, ..kv::KeyValue::default() };
-        self.txn.put(Space::REVISIONS, rev.key(), tombstone.encode_to_vec());
+        put_change(self.txn, rev, &tombstone, &link)?;
         tombstone.mod_revision = rev.main;
-        if has_value {
-            self.push_event(kv::event::EventType::Delete, tombstone, Some(old));
+        if old.is_some() {
+            self.push_event(kv::event::EventType::Delete, tombstone, old);
         } else {
             self.events = None;
         }
@@ -207,7 +239,7 @@ impl<'w, 't> Writer<'w, 't> {
     /// Deletes a key whose lease was revoked or has expired.
     pub fn delete_key(&mut self, key: Vec<u8>) -> Result<(), MvccError> {
         match rows::current(self.txn, &key)? {
-            Some(old) => self.delete(key, old, true),
+            Some(old) => self.delete(DeletedKey::new(key, old)),
             None => Err(rows::corrupt("a lease refers to a missing key").into()),
         }
     }

@@ -312,7 +312,8 @@ fn rows() {
         reclaimed: 6,
         lease_generation: 5,
     };
-    let key_row = store::KeyRow { create_revision: 2, mod_revision: 4, version: 3, value: vec![1, 2], lease: 7 };
+    let key_row =
+        store::KeyRow { create_revision: 2, mod_revision: 4, version: 3, value: vec![1, 2], lease: 7, mod_sub: None };
     let lease = store::Lease { generation: 5, granted_ttl_s: 10, remaining_ttl_s: 4, ending: true };
     let user = store::User {
         password_hash: "h".into(),
@@ -371,7 +372,12 @@ fn rows() {
 /// The MVCC rows of the etcd key space after a put, a second put with a lease, and a deletion.
 #[test]
 fn key_space() {
-    let mut world = World::default();
+    check(&key_space_rows(12), KEY_SPACE);
+    check(&key_space_rows(13), CHAINED_KEY_SPACE);
+}
+
+fn key_space_rows(apply_version: u32) -> Vec<(&'static str, Vec<u8>)> {
+    let mut world = World { apply_version, ..World::default() };
     let run = |world: &mut World, command| world.run(Command::Keyspace(command));
     run(&mut world, KeyspaceCommand::GrantLease(GrantLease { id: 7, ttl_s: 10 }));
     let put = |key: &[u8], lease| api::PutRequest { key: key.to_vec(), value: vec![1, 2], lease, ..Default::default() };
@@ -387,7 +393,7 @@ fn key_space() {
             rows.push(("=", value));
         }
     }
-    check(&rows, KEY_SPACE);
+    rows
 }
 
 const ENTRIES: &[(&str, &str)] = &[
@@ -755,6 +761,21 @@ const ROWS: &[(&str, &str)] = &[
 ];
 
 /// Space and key, then the row.
+const CHAINED_KEY_SPACE: &[(&str, &str)] = &[
+    ("keys", "63"),
+    ("=", "0803100418022202010228073000"),
+    ("revisions", "00000000000000020000000000000000"),
+    ("=", "0a036100621002180220012a020102"),
+    ("revisions", "00000000000000030000000000000000"),
+    ("=", "0a01631003180320012a020102"),
+    ("revisions", "00000000000000040000000000000000"),
+    ("=", "0a01631003180420022a02010230076803"),
+    ("revisions", "00000000000000050000000000000000"),
+    ("=", "0a036100626802"),
+    ("versions", "6100ff62000100000000000000050000000000000000"),
+    ("=", "010000000000000002"),
+];
+
 const KEY_SPACE: &[(&str, &str)] = &[
     ("keys", "63"),
     ("=", "080310041802220201022807"),

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::state::engine::limits::{RECLAIM_ROWS, test_scaled};
 use crate::state::engine::tables::KEY_SPACE;
 use crate::state::keyspace::HistoryReclaimed;
-use crate::state::keyspace::history::{is_creation, is_tombstone, read_page};
-use crate::state::keyspace::rows::{Revision, delete_history, key_space, version_before};
+use crate::state::keyspace::history::read_page;
+use crate::state::keyspace::rows::{Revision, delete_history, key_space};
+use crate::state::keyspace::versions::{Previous, indexed_before, is_tombstone, previous};
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Deletes a bounded number of compacted rows.
@@ -35,12 +36,12 @@ impl Apply for ReclaimHistory {
         let from = Revision::new(space.reclaim_main, space.reclaim_sub);
         let page = read_page(ctx.txn, from, space.compacted, test_scaled(RECLAIM_ROWS))?;
         for (rev, change) in &page.changes {
-            if !is_creation(change)
-                && let Some((prev, _)) = version_before(ctx.txn, &change.key, *rev)?
+            if previous(change) != Previous::None
+                && let Some((prev, _)) = indexed_before(ctx.txn, &change.key, *rev)?
             {
                 delete_history(ctx.txn, &change.key, prev);
             }
-            if is_tombstone(change) && rev.main < space.compacted {
+            if is_tombstone(change.version) && rev.main < space.compacted {
                 delete_history(ctx.txn, &change.key, *rev);
             }
         }

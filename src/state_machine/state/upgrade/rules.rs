@@ -249,5 +249,7 @@ rules! {
         binlog_imports_have_tokens,
         /// A restored cluster's first entry skips to revisions that follow from its time.
         revisions_skip_time_since_backup,
+        /// The changes of a key point to each other, and only a few are indexed.
+        chains_versions,
     }
 }

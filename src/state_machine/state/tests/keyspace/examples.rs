@@ -121,7 +121,7 @@ fn compaction_leaves_the_newest_version_of_each_key() {
     };
     // Watchers may still request the deletion at the compaction's own revision.
     assert_eq!(history(&world), [4, 7, 8]);
-    assert_eq!(world.tables.len(Space::VERSIONS), 3);
+    assert_eq!(world.tables.len(Space::VERSIONS), 1, "only the deletion is indexed");
     assert_eq!(world.range(&api::RangeRequest { revision: 6, ..all() }), Err(KeyspaceError::Compacted));
     let then = world.range(&api::RangeRequest { revision: 7, ..all() }).unwrap();
     assert_eq!(format_kvs(&then.kvs), "a=2@2-4v2");

@@ -204,18 +204,18 @@ pub fn history(world: &World) -> Vec<(i64, Vec<u8>)> {
     world.tables.scan(Space::REVISIONS, KeyRange::ALL, false, row).unwrap();
     let row = &mut |key: &[u8], row: &[u8]| {
         let (escaped, at) = key.split_at(key.len() - 16);
-        by_key.insert((number(&at[..8]), number(&at[8..]), escaped.to_vec(), row == [1]));
+        by_key.insert((number(&at[..8]), number(&at[8..]), escaped.to_vec(), !row.is_empty()));
         Ok(ControlFlow::Continue(()))
     };
     world.tables.scan(Space::VERSIONS, KeyRange::ALL, false, row).unwrap();
-    // Both history spaces have the same changes.
+    // The index has only changes of the history.
     let escaped = |key: &[u8]| {
         let bytes = key.iter().flat_map(|byte| if *byte == 0 { vec![0, 0xff] } else { vec![*byte] });
         bytes.chain([0, 1]).collect::<Vec<u8>>()
     };
     let same: BTreeSet<_> =
         by_revision.iter().map(|(main, sub, key, deleted)| (*main, *sub, escaped(key), *deleted)).collect();
-    assert_eq!(same, by_key);
+    assert!(by_key.is_subset(&same) && (by_key == same || world.apply_version >= 13), "{by_key:?} {same:?}");
     by_revision.into_iter().map(|(main, _, key, _)| (main, key)).collect()
 }
 
@@ -274,13 +274,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn replies_and_rows_match_the_model(log in vec((op(), range_request()), 1..30)) {
-        // The last version that deletes history during apply. sweep.rs compares later versions with the model.
+    fn replies_and_rows_match_the_model(log in vec((op(), range_request()), 1..30), upgraded_after in 0_usize..20) {
+        // The last version that deletes history during apply. From version 13 on, versions form chains.
         let mut world = World { apply_version: 9, ..World::default() };
         let mut model = KvModel::default();
         world.put("first", "apply");
         model.put(&PutRequest { key: b"first".to_vec(), value: b"apply".to_vec(), ..Default::default() }).unwrap();
-        for (op, request) in &log {
+        for (number, (op, request)) in log.iter().enumerate() {
+            if number == upgraded_after {
+                world.apply_version = 13;
+            }
             let facts = world.data_rows();
             let before = model.current();
             let command = command(op, &model);
@@ -295,10 +298,12 @@ proptest! {
             }
             compare_all(&world, &model, request);
             if matches!(op, Op::Reclaim) {
+                world.sweep();
                 prop_assert_eq!(history(&world), model.history());
             }
         }
         world.keyspace(KeyspaceCommand::ReclaimHistory(ReclaimHistory)).0.unwrap();
+        world.sweep();
         prop_assert_eq!(history(&world), model.history());
         compare_all(&world, &model, &all());
     }

@@ -2,13 +2,13 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use roost_machine::kv::{Batch, Space};
+use roost_machine::kv::{Batch, Space, Txn};
 use roost_machine::machine::RowSweeper;
 
 use super::model::KvModel;
 use super::model_test::{Op, command, compare_all, expected, history, op, put};
 use super::support::*;
-use crate::pb::etcd::api::PutRequest;
+use crate::pb::etcd::api::{PutRequest, RangeRequest};
 use crate::pb::etcd::kv::Event;
 use crate::state::keyspace::*;
 use crate::state::keyspace::{CompactHistory, ReclaimHistory};
@@ -58,8 +58,8 @@ fn the_history_of_busy_keys_goes_in_ranges() {
     world.put_keys((0..1000).map(|number| number % 10));
     assert!(world.sweep().is_empty(), "nothing is compacted");
     world.compact_all();
-    assert_eq!(deletions(&world.sweep()), (1 + 10, 0), "one range of revisions, and one of versions for each key");
-    assert_eq!(world.history_rows(), [10, 10]);
+    assert_eq!(deletions(&world.sweep()), (1, 60), "one range of revisions, and each key's indexed versions");
+    assert_eq!(world.history_rows(), [10, 0]);
 }
 
 #[test]
@@ -72,8 +72,9 @@ fn a_sweeper_reads_only_new_changes_and_finds_old_versions_far_apart() {
     world.put_keys([7, 2500, 4999].into_iter());
     world.compact_all();
     let batches = world.sweep_with(&mut sweeper);
-    assert_eq!((batches.len(), deletions(&batches)), (2, (0, 6)));
-    assert_eq!(world.history_rows(), [5000, 5000]);
+    assert_eq!((batches.len(), deletions(&batches)), (2, (0, 3)));
+    assert_eq!(world.history_rows(), [5000, 0]);
+    assert_eq!(deletions(&world.sweep()), (0, 0), "a new sweeper deletes nothing again");
 }
 
 #[test]
@@ -90,7 +91,7 @@ fn a_deletion_that_one_compaction_kept_goes_with_the_next() {
         world.put("last", "");
         world.compact_all();
         world.sweep_with(&mut sweeper);
-        assert_eq!(world.history_rows(), [1, 1], "the second compaction came after {steps} steps");
+        assert_eq!(world.history_rows(), [1, 0], "the second compaction came after {steps} steps");
     }
 }
 
@@ -105,6 +106,19 @@ fn the_log_deletes_history_before_version_10_and_the_sweeper_from_then_on() {
         commanded.keyspace(KeyspaceCommand::ReclaimHistory(ReclaimHistory)).0.unwrap();
         assert_eq!((swept.history_rows(), commanded.history_rows()), ([after_sweep; 2], [after_command; 2]));
     }
+}
+
+/// Sweepers before 0.6.0 delete runs of changes before their rows in the index.
+#[test]
+fn the_index_rows_that_an_interrupted_older_sweeper_has_left_go_too() {
+    let mut world = World { apply_version: 12, ..World::default() };
+    world.put_keys([1; 9].into_iter());
+    world.compact_all();
+    world.tables.delete_range(Space::REVISIONS, &3_i64.to_be_bytes(), &9_i64.to_be_bytes());
+    world.apply_version = 13;
+    assert_eq!(world.history_rows(), [3, 9]);
+    world.sweep();
+    assert_eq!(world.history_rows(), [1, 1]);
 }
 
 #[test]
@@ -126,6 +140,10 @@ enum Step {
     /// Compacts this many revisions before the current one.
     Compact(i64),
     Sweep(usize),
+    /// Puts one key so often that some of its versions are indexed.
+    Burst(usize),
+    /// A put by Roost itself, which continues a chain but starts none.
+    Internal(Vec<u8>),
     /// A crash, or a snapshot that another node installs.
     Restart,
     Upgrade,
@@ -133,11 +151,15 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let busy = put().prop_map(|put| PutRequest { key: b"a".to_vec(), value: put.value, ..Default::default() });
+    let large = put().prop_map(|put| PutRequest { key: put.key, value: vec![7; 5000], ..Default::default() });
     prop_oneof![
+        1 => large.prop_map(|put| Step::Apply(Op::Put(put))),
         8 => op().prop_map(Step::Apply),
         5 => busy.prop_map(|put| Step::Apply(Op::Put(put))),
         2 => (0_i64..3).prop_map(Step::Compact),
         4 => (1_usize..8).prop_map(Step::Sweep),
+        1 => (1_usize..40).prop_map(Step::Burst),
+        3 => put().prop_map(|put| Step::Internal(put.key)),
         1 => Just(Step::Restart),
         1 => Just(Step::Upgrade),
     ]
@@ -169,13 +191,13 @@ fn assert_equivalent(swept: &World, unswept: &World) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(120))]
 
     #[test]
     fn a_node_that_sweeps_answers_like_one_that_does_not(
         steps in vec(step(), 1..60),
         sizes in sizes(),
-        apply_version in 9_u32..=10,
+        apply_version in proptest::sample::select(&[9_u32, 12, 13, 13][..]),
     ) {
         let mut swept = World { apply_version, ..World::default() };
         let mut model = KvModel::default();
@@ -196,13 +218,35 @@ proptest! {
                     }
                     continue;
                 }
+                Step::Internal(key) => {
+                    let put = PutRequest { key, ..Default::default() };
+                    for world in [&mut swept, &mut unswept] {
+                        let mut txn = Txn::new(&world.tables);
+                        put_all(&mut txn, &mut Vec::new(), 0, vec![put.clone()]).unwrap();
+                        let rows = txn.into_rows();
+                        world.tables.commit(rows);
+                    }
+                    model.put(&put).unwrap();
+                    continue;
+                }
                 Step::Restart => {
                     sweeper = HistorySweeper::new(sizes);
                     continue;
                 }
                 Step::Upgrade => {
-                    swept.apply_version = 10;
-                    unswept.apply_version = 10;
+                    swept.apply_version = 13;
+                    unswept.apply_version = 13;
+                    continue;
+                }
+                Step::Burst(count) => {
+                    for _ in 0..count {
+                        let put = Op::Put(PutRequest { key: b"a".to_vec(), ..Default::default() });
+                        for world in [&mut swept, &mut unswept] {
+                            world.keyspace(command(&put, &model)).0.unwrap();
+                        }
+                        expected(&put, &mut model).unwrap();
+                    }
+                    compare_all(&swept, &model, &RangeRequest { key: b"a".to_vec(), ..Default::default() });
                     continue;
                 }
             };
@@ -211,11 +255,12 @@ proptest! {
             prop_assert_eq!(&swept.keyspace(command.clone()).0, &wanted);
             prop_assert_eq!(&unswept.keyspace(command).0, &wanted);
         }
+        compare_all(&swept, &model, &all());
         // Compact once more, because apply may have deleted rows at the previous compaction's own revision.
         let last = PutRequest { key: b"last".to_vec(), ..Default::default() };
         for op in [Op::Put(last), Op::Compact(model.current() + 1)] {
             for world in [&mut swept, &mut unswept] {
-                world.apply_version = 10;
+                world.apply_version = 13;
                 world.keyspace(command(&op, &model)).0.unwrap();
             }
             expected(&op, &mut model).unwrap();
