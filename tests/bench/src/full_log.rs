@@ -1,6 +1,6 @@
 //! Fills Roost's Raft log before a measurement. A long-running cluster has a full Raft log: old entries are purged
-//! while new ones are appended. By default Roost retains 1 GiB, which takes a minute or two to write, so the benchmark
-//! lowers that limit. etcd retains a fixed number of entries, which any load reaches quickly.
+//! while new ones are appended. By default Roost retains 1 GiB, which takes long to write, so short workloads
+//! lower that limit. etcd retains a fixed number of entries, which any load reaches quickly.
 
 use std::time::{Duration, Instant};
 
@@ -20,10 +20,9 @@ use crate::connect::{connect, connect_all};
 use crate::env::BenchEnv;
 use crate::load::{self, Client, LoadStats, RunLength};
 
-/// A sixteenth of Roost's default limits. This is still several times the size of a memtable, so an entry is flushed to
-/// an SST file long before it is purged.
+/// A sixteenth of Roost's default limits, which is still several of the log's segments.
 pub const SETTINGS: &str = "raft: { keep_log_bytes: 67108864, snapshot_log_bytes: 16777216 }\n";
-pub const RETENTION_NOTE: &str = "64 MiB instead of 1 GiB";
+pub const RETENTION_NOTE: &str = "64 MiB instead of 1 GiB, except in minutes 1 to 4";
 
 /// etcd accepts requests of up to 1.5 MiB.
 const ENTRY_BYTES: usize = 1 << 20;

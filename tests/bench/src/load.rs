@@ -13,11 +13,47 @@ use crate::process::self_cpu;
 
 /// Without a backoff, a client whose calls fail immediately would spin and dominate the load.
 const ERROR_BACKOFF: Duration = Duration::from_millis(10);
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// One client of the load generator.
 pub trait Client: Send + 'static {
     /// Makes one call.
     fn call(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
+
+    /// Waits until the next call is due, and returns the time from which its latency counts.
+    fn wait_for_turn(&mut self) -> impl Future<Output = Instant> + Send {
+        async { Instant::now() }
+    }
+}
+
+/// A client that calls at fixed times. A call that is late counts from its time, so a stall delays all calls in it.
+pub struct Paced<C> {
+    client: C,
+    due: Instant,
+    interval: Duration,
+}
+
+impl<C> Paced<C> {
+    /// Spreads `per_second` calls evenly over the clients, from now on.
+    pub fn all(clients: Vec<C>, per_second: u32) -> Vec<Self> {
+        let gap = Duration::from_secs(1) / per_second;
+        let interval = gap * clients.len() as u32;
+        let start = Instant::now();
+        clients.into_iter().zip(0..).map(|(client, turn)| Paced { client, due: start + gap * turn, interval }).collect()
+    }
+}
+
+impl<C: Client> Client for Paced<C> {
+    async fn call(&mut self) -> Result<(), Status> {
+        self.client.call().await
+    }
+
+    async fn wait_for_turn(&mut self) -> Instant {
+        let due = self.due;
+        self.due += self.interval;
+        tokio::time::sleep_until(due.into()).await;
+        due
+    }
 }
 
 /// How long a run lasts, and which of its calls are measured.
@@ -34,6 +70,8 @@ pub struct LoadStats {
     pub elapsed: Duration,
     /// The latency of each successful call, sorted ascending. At 4 bytes per call, a minute takes a few megabytes.
     latencies_us: Vec<u32>,
+    /// The successful calls in each [`WINDOW`] since the clients began.
+    window_calls: Vec<u32>,
     /// CPU time of the servers during the load.
     pub cpu: Duration,
     /// CPU time of the load generator.
@@ -47,7 +85,19 @@ impl LoadStats {
     pub fn new(latencies: impl IntoIterator<Item = Duration>, elapsed: Duration) -> Self {
         let mut latencies_us: Vec<u32> = latencies.into_iter().map(micros).collect();
         latencies_us.sort_unstable();
-        LoadStats { elapsed, latencies_us, cpu: Duration::ZERO, load_cpu: Duration::ZERO, purged: None }
+        let cpu = Duration::ZERO;
+        LoadStats { elapsed, latencies_us, window_calls: Vec::new(), cpu, load_cpu: cpu, purged: None }
+    }
+
+    pub fn calls(&self) -> usize {
+        self.latencies_us.len()
+    }
+
+    /// Returns the rate of the slowest whole [`WINDOW`]. The run must have had no warm-up.
+    pub fn lowest_per_second(&self) -> f64 {
+        let windows = 0..self.elapsed.div_duration_f64(WINDOW) as usize;
+        let fewest = windows.map(|window| self.window_calls.get(window).copied().unwrap_or(0)).min();
+        f64::from(fewest.unwrap_or(0)) / WINDOW.as_secs_f64()
     }
 
     pub fn per_second(&self) -> f64 {
@@ -77,12 +127,14 @@ impl LoadStats {
 #[derive(Default)]
 struct ClientStats {
     latencies_us: Vec<u32>,
+    window_calls: Vec<u32>,
     errors: usize,
     last_error: Option<Status>,
 }
 
 /// Shared state that tells the clients when to measure and when to stop.
 struct RunControl {
+    began: Instant,
     measuring: AtomicBool,
     stopped: AtomicBool,
     calls_left: AtomicU64,
@@ -100,6 +152,7 @@ pub async fn run<C: Client>(
         RunLength::Calls(calls) => calls,
     };
     let control = Arc::new(RunControl {
+        began: Instant::now(),
         measuring: AtomicBool::new(matches!(length, RunLength::Calls(_))),
         stopped: AtomicBool::new(false),
         calls_left: AtomicU64::new(calls),
@@ -140,7 +193,14 @@ pub async fn run<C: Client>(
     }
     let cpu = cpu_after.0.saturating_sub(cpu_before.0);
     let load_cpu = cpu_after.1.saturating_sub(cpu_before.1);
-    Ok(LoadStats { elapsed, latencies_us: total.latencies_us, cpu, load_cpu, purged: None })
+    Ok(LoadStats {
+        elapsed,
+        latencies_us: total.latencies_us,
+        window_calls: total.window_calls,
+        cpu,
+        load_cpu,
+        purged: None,
+    })
 }
 
 async fn run_client<C: Client>(mut client: C, control: Arc<RunControl>) -> ClientStats {
@@ -149,10 +209,11 @@ async fn run_client<C: Client>(mut client: C, control: Arc<RunControl>) -> Clien
     while !control.stopped.load(Ordering::Relaxed)
         && control.calls_left.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     {
-        let sent_at = Instant::now();
+        let sent_at = client.wait_for_turn().await;
         match client.call().await {
             Ok(()) if control.measuring.load(Ordering::Relaxed) => {
                 stats.latencies_us.push(micros(sent_at.elapsed()));
+                stats.count(control.began.elapsed().div_duration_f64(WINDOW) as usize, 1);
             }
             Ok(()) => {}
             Err(error) => {
@@ -170,7 +231,15 @@ fn micros(time: Duration) -> u32 {
 }
 
 impl ClientStats {
+    fn count(&mut self, window: usize, calls: u32) {
+        self.window_calls.resize(self.window_calls.len().max(window + 1), 0);
+        self.window_calls[window] += calls;
+    }
+
     fn merge(&mut self, other: ClientStats) {
+        for (window, calls) in other.window_calls.into_iter().enumerate() {
+            self.count(window, calls);
+        }
         self.latencies_us.extend(other.latencies_us);
         self.errors += other.errors;
         self.last_error = other.last_error.or(self.last_error.take());

@@ -105,7 +105,7 @@ impl Sample {
 
     /// Returns the servers' CPU time per call as a row with its own target. `base` is the run's throughput metric.
     pub fn cpu(workload: &'static str, base: Metric, stats: &LoadStats) -> Self {
-        let metric = Metric { workload, unit: "us", goal: Goal::RatioAtMost(0.6), ..base };
+        let metric = Metric { workload, unit: "us", goal: Goal::RatioAtMost(0.5), ..base };
         Sample::new(metric, stats.cpu_us_per_call())
     }
 

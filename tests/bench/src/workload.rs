@@ -29,6 +29,7 @@ mod streaming;
 mod tenants;
 mod timestamps;
 mod tls;
+mod values;
 mod watch;
 mod writes;
 
@@ -50,7 +51,11 @@ pub enum Workload {
     Writes,
     /// Puts from 256 clients in minutes 3 and 4, while the history is compacted; then during a backup.
     Steady,
-    /// The same four minutes with 1 and with 64 clients.
+    /// The same four minutes at one rate for both sides: latency, stored data, writes to the disk.
+    Paced,
+    /// Values of 64 B to 1 MiB, hot and scattered keys, transactions, leases.
+    Values,
+    /// The four minutes of `steady` with 1 and with 64 clients.
     SteadyFew,
     /// Puts with a full log compared with earlier puts: rate, and disk writes per put.
     FullLog,
@@ -115,10 +120,12 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 34] = [
+    pub const ALL: [Workload; 36] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
+        Workload::Paced,
+        Workload::Values,
         Workload::SteadyFew,
         Workload::FullLog,
         Workload::Reads,
@@ -161,6 +168,8 @@ impl Workload {
                 | Workload::RootCoord
                 | Workload::Idle
                 | Workload::Steady
+                | Workload::Paced
+                | Workload::Values
                 | Workload::SteadyFew
                 | Workload::CreateCollection
         ) || self.needs_milvus()
@@ -199,6 +208,8 @@ impl Workload {
             Workload::Machine => Ok(Vec::new()),
             Workload::Writes => writes::run(env, side).await,
             Workload::Steady => steady::run(env, side).await,
+            Workload::Paced => steady::run_paced(env, side).await,
+            Workload::Values => values::run(env, side).await,
             Workload::SteadyFew => steady::run_with_few(env, side).await,
             Workload::FullLog => full_log::run(env, side).await,
             Workload::Reads => reads::run(env, side).await,

@@ -1,8 +1,8 @@
 //! Clients that put keys, both for measurements and to pre-populate the key space.
 
 use anyhow::Result;
+use rand::RngExt;
 use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
 use roost_state_machine::pb::etcd::api::kv_client::KvClient;
 use roost_state_machine::pb::etcd::api::request_op::Request;
 use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
@@ -37,11 +37,16 @@ pub struct Putter {
 impl Putter {
     /// Returns `count` callers that use the given connections.
     pub fn new_many(count: usize, channels: &[Channel], keys: u64) -> Vec<Self> {
+        Self::with_value_bytes(count, channels, keys, VALUE_BYTES)
+    }
+
+    pub fn with_value_bytes(count: usize, channels: &[Channel], keys: u64, bytes: usize) -> Vec<Self> {
         let putter = |index| Putter {
             clients: ClientPool::new(channels, index, count, KvClient::new),
             keys,
-            rng: SmallRng::seed_from_u64(index as u64),
-            value: vec![0; VALUE_BYTES],
+            // With a fixed seed, each run would repeat the keys and values of the one before.
+            rng: rand::make_rng(),
+            value: vec![0; bytes],
         };
         (0..count).map(putter).collect()
     }

@@ -24,7 +24,7 @@ const CONNECTIONS: usize = 8;
 const KEYS: u64 = 10_000;
 const COLLECTIONS: usize = 1000;
 
-const GET: Metric = metric("linearizable get of 256 B", Goal::RatioAtLeast(1.7));
+const GET: Metric = metric("linearizable get of 256 B", Goal::RatioAtLeast(2.0));
 const GET_SINGLE: Metric = Metric { clients: 1, goal: Goal::RatioAtLeast(1.5), ..GET };
 const GET_CPU: &str = "linearizable get of 256 B: servers' CPU";
 const DESCRIBE: Metric = metric("DescribeCollection, 16 fields, over get", Goal::RatioAtLeast(1.5));

@@ -10,10 +10,12 @@ use roost_state_machine::pb::etcd::api::{PutRequest, RangeRequest};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::puts::{self, VALUE_BYTES};
+use super::puts::{self, Putter, VALUE_BYTES};
+use super::writes::{CONNECTIONS, KEYS};
 use crate::cluster::{Cluster, Side};
 use crate::connect::{connect, connect_all};
 use crate::env::{BenchEnv, Size};
+use crate::load::{self, RunLength};
 use crate::report::{Goal, Metric, Sample};
 
 /// Both sides get the same load, well below the limits of either: a faster side must not have more to catch up with.
@@ -35,6 +37,8 @@ const RESTART: Metric = Metric {
     goal: Goal::RatioAtMost(1.0),
 };
 const RESTART_BOUND: Metric = Metric { workload: "restart: the same, at most", goal: Goal::OursAtMost(5.0), ..RESTART };
+const AT_FULL_LOAD: Metric =
+    Metric { workload: "restart: kill -9 at full load, to caught up", clients: 256, ..RESTART };
 const MEMORY: Metric = Metric {
     workload: "memory: RSS of three nodes with many keys of 256 B",
     clients: 0,
@@ -66,12 +70,37 @@ pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
         }
     }
     let seconds = started.elapsed().as_secs_f64();
+    drop(load);
+    let at_full_load = restart_at_full_load(env, &mut cluster, node).await?;
     let note = format!("{} keys", env.large_key_count());
     Ok(vec![
+        Sample::new(AT_FULL_LOAD, at_full_load.as_secs_f64()).with_note(&note),
         Sample::new(RESTART, seconds).with_note(&note),
         Sample::new(RESTART_BOUND, seconds),
         Sample::new(MEMORY, resident_mib).with_note(&note),
     ])
+}
+
+/// Kills a node while the others get all the puts that they can take, and starts it again at once.
+async fn restart_at_full_load(env: &BenchEnv, cluster: &mut Cluster, node: usize) -> Result<Duration> {
+    let mut others = cluster.endpoints().to_vec();
+    let endpoint = others.remove(node);
+    let channels = connect_all(&others, CONNECTIONS).await?;
+    let putters = Putter::new_many(AT_FULL_LOAD.clients as usize, &channels, KEYS);
+    let load = load::run(putters, RunLength::Calls(u64::MAX), || Ok(Duration::ZERO));
+    let restart = async {
+        tokio::time::sleep(env.duration()).await;
+        cluster.server(node).kill()?;
+        cluster.server(node).restart()?;
+        let started = Instant::now();
+        let caught_up = tokio::time::timeout(TIMEOUT, wait_for_catch_up(&endpoint, &[])).await;
+        caught_up.with_context(|| format!("the node did not catch up within {TIMEOUT:?}"))??;
+        Ok(started.elapsed())
+    };
+    tokio::select! {
+        ended = load => bail!("the load ended: {:?}", ended.err()),
+        elapsed = restart => elapsed,
+    }
 }
 
 /// Puts at a constant rate. Each writer puts consecutive numbers under its own key.

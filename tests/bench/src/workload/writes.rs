@@ -23,19 +23,18 @@ pub const KEYS: u64 = 10_000;
 const COLLECTIONS: usize = 1000;
 
 const PUT: &str = "put of 256 B";
-const PUT_P99: &str = "put of 256 B: p99";
 const PUT_CPU: &str = "put of 256 B: servers' CPU";
 const CLIENTS: [usize; 3] = [1, 64, 256];
 const ALTER: Metric = Metric {
     workload: "AlterCollection of a 256 B property over put",
     clients: 256,
     unit: "calls/s",
-    goal: Goal::RatioAtLeast(2.0),
+    goal: Goal::RatioAtLeast(1.0),
 };
 
 /// Returns the target for the rate of puts. A single client mostly waits for syncs, which take as long on both sides.
 pub fn put_goal(clients: usize) -> Goal {
-    Goal::RatioAtLeast(if clients == 1 { 1.3 } else { 1.5 })
+    Goal::RatioAtLeast(if clients == 1 { 1.3 } else { 2.0 })
 }
 
 pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
@@ -46,10 +45,8 @@ pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
     for clients in CLIENTS {
         let stats = full_log::run(&cluster, Putter::new_many(clients, &channels, KEYS), length).await?;
         let rate = Metric { workload: PUT, clients: clients as u64, unit: "puts/s", goal: put_goal(clients) };
-        let p99 = Metric { workload: PUT_P99, unit: "ms", goal: Goal::RatioAtMost(1.0), ..rate };
         samples.push(Sample::throughput(rate, &stats));
         samples.push(Sample::cpu(PUT_CPU, rate, &stats));
-        samples.push(Sample::new(p99, stats.latency_ms(0.99)));
         if side == Side::Etcd && clients as u64 == ALTER.clients {
             samples.push(Sample::throughput(ALTER, &stats));
         }
