@@ -89,8 +89,8 @@ impl<M: Machine> Reader<M> {
         Ok(ReadIndex { index, ..read })
     }
 
-    /// Like [`Self::confirm_read`], but uses the lease to skip the round trip to the Raft task. The lease proves that no
-    /// other leader existed until after this check.
+    /// Like [`Self::confirm_read`], but uses the lease to skip the round trip to the Raft task. The lease proves that
+    /// no other leader existed until after this check.
     fn index_by_lease(&self, term: u64) -> Option<u64> {
         let index = self.acknowledged_index(term)?;
         self.node.leader_checks.holds_lease(term).then_some(index)

@@ -249,7 +249,7 @@ impl LogFiles {
         self.remove_files(purged)
     }
 
-    /// Removes all segments, whose entries must be durably purged. No append may be queued. The next may have any index.
+    /// Removes all segments, whose entries must be durably purged. No append may be queued. Any index may follow.
     pub fn clear(&self) -> io::Result<()> {
         let mut writer = self.writer.lock();
         let _no_readers = self.removal.write();

@@ -27,8 +27,9 @@ use small_tables::{SmallTables, TableId};
 /// The mode only restricts creating and dropping column families, and spares each read a lock.
 type Db = DBWithThreadMode<SingleThreaded>;
 
-/// A quarter of these jobs run flushes, and the rest run compactions.
-const BACKGROUND_JOBS_MIN: usize = 4;
+/// A quarter of these jobs run flushes, and the rest run compactions. Atomic flushes do not merge the memtables that
+/// wait, so a single job would fall behind by its syncs.
+const BACKGROUND_JOBS_MIN: usize = 8;
 /// Few cache shards, because one SST's index or filter can take megabytes and would fill one of the default 64.
 const CACHE_SHARD_BITS: i32 = 3;
 /// The first read of an old segment of the Raft log verifies all of it. A small budget makes segments smaller.

@@ -198,6 +198,8 @@ pub fn run_machine<M: Machine + Copy, T: Send + 'static>(
     tune: fn(&mut HostConfig),
     test: impl AsyncFnOnce(SimulatedCluster<M>) -> T + Send + 'static,
 ) -> T {
+    // Their directories are removed with the last clone.
+    let _kept = disks.clone();
     let (sender, done) = mpsc::channel();
     let simulation = std::thread::spawn(move || {
         // The same seed makes elections the same in every run.

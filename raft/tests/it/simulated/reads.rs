@@ -84,7 +84,8 @@ fn a_restarted_leader_confirms_no_read_of_its_followers() {
     }
     run(disks, no_tuning, async |cluster| {
         let read = async |host: &SimulatedHost| {
-            host.read_barrier(Instant::now() + 10 * READ_TIMEOUT).await.unwrap();
+            let confirmed = host.read_barrier(Instant::now() + 10 * READ_TIMEOUT).await;
+            assert!(confirmed.is_ok(), "{confirmed:?}: {:?}", host.failure().borrow());
             assert!(host.view().unwrap().get(Space::STATE, b"last").unwrap().is_some());
         };
         join_all(cluster.hosts.values().map(read)).await;
