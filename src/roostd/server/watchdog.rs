@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SERVER_BLOCKED_MAX: Duration = Duration::from_secs(2);
 /// A leader that takes this long to apply an entry blocks all writes, although its followers may have applied it.
 const APPLY_STALL_MAX: Duration = Duration::from_secs(5);
+/// A leader whose sync hangs still commits through its followers, but then the cluster tolerates no further failure.
+const SYNC_STALL_MAX: Duration = Duration::from_secs(2);
 /// Time until the process aborts. Callers fail over much earlier, so it can outlast brief network disk stalls.
 const HANG_MAX: Duration = Duration::from_secs(30);
 /// The same if the other nodes hang too. The cause is then likely their storage, but a restart would end a deadlock.
@@ -73,6 +75,8 @@ impl Stalls {
             Some(WatchdogAction::AbortIfAlone(reason))
         } else if is_due(self.server, SERVER_BLOCKED_MAX) {
             Some(WatchdogAction::ResignAndDisconnect("the server's threads are blocked"))
+        } else if is_due(self.sync, SYNC_STALL_MAX) {
+            Some(WatchdogAction::Resign("a sync of the disk does not end"))
         } else if is_due(self.apply, APPLY_STALL_MAX) {
             Some(WatchdogAction::Resign("an entry of the Raft log is not applied"))
         } else {
@@ -253,7 +257,8 @@ mod tests {
         assert!(matches!(after(30, server), Some(WatchdogAction::AbortIfAlone(_))));
         assert!(matches!(after(600, server), Some(WatchdogAction::Abort(_))));
         let sync = |sync| Stalls { sync, ..Stalls::default() };
-        assert_eq!(after(20, sync), None);
+        assert_eq!(after(1, sync), None);
+        assert!(matches!(after(2, sync), Some(WatchdogAction::Resign(_))));
         assert!(matches!(after(30, sync), Some(WatchdogAction::AbortIfAlone(_))));
         // An apply stall never aborts, because every node would hit the same slow entry again after a restart.
         assert!(matches!(after(60, |apply| Stalls { apply, ..Stalls::default() }), Some(WatchdogAction::Resign(_))));
