@@ -1,6 +1,7 @@
 //! Opens the Raft log, and refuses one that has lost what it acknowledged.
 
 use std::io;
+use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -54,7 +55,8 @@ impl LogStore {
         let last = last_record.as_ref().map(|record| record.entry.log_id).or(last_row).max(purged);
         check_synced(&wal, vote, last)?;
         check_start(&files, last_row.max(purged))?;
-        files.resume(wal.synced().index)?;
+        // A mark of 0 also stands for an empty log.
+        files.resume(NonZero::new(wal.synced().index).map_or(0, |synced| synced.get() + 1))?;
         if let Some(record) = &last_record {
             wal.record_durable(record.entry.log_id.index())?;
         }

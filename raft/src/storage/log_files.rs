@@ -141,9 +141,21 @@ impl LogFiles {
         let tail = self.index.lock().segments.back().map(|newest| (newest.id, newest.bytes_from(unsynced_from)));
         match (writer.as_ref(), tail) {
             // After a failed sync the kernel still shows the bytes, but no later sync writes them.
-            (Some(writer), Some((id, tail))) => writer.rewrite(tail.start, &self.read_bytes(id, tail)?),
+            (Some(writer), Some((id, tail))) if !tail.is_empty() => {
+                writer.rewrite(tail.start, &self.read_verified(id, tail)?)
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Returns the bytes of whole records. Fails unless all of them are intact.
+    fn read_verified(&self, id: SegmentId, range: Range<u64>) -> io::Result<Bytes> {
+        let bytes = self.read_bytes(id, range)?;
+        let mut rest = bytes.clone();
+        while !rest.is_empty() {
+            Record::decode(&mut rest).ok_or_else(|| self.bad_record(id))?;
+        }
+        Ok(bytes)
     }
 
     fn reopen_newest(&self, writer: &mut Option<SegmentWriter>) -> io::Result<()> {

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::segment::Record;
+use crate::failpoint;
 
 /// A sync of a file that has grown also waits for the file system's journal. So while all writes are small, one that
 /// reaches the end of the file is followed by zeros, which the next replace. Under more load that would only write most
@@ -67,6 +68,7 @@ impl SegmentWriter {
         self.file.write_all_at(&bytes, self.end)?;
         self.file_bytes = self.file_bytes.max(self.end + bytes.len() as u64);
         self.end = end;
+        failpoint::point("log.segment_written");
         self.file.sync_data()?;
         Ok(ends)
     }

@@ -40,6 +40,16 @@ impl CrashedRun {
         self.launch(scenario, failpoint, &[])
     }
 
+    /// Opens the same disk again, until the power fails at this write.
+    pub fn reopen_until_write(self, write: u32) -> CrashedRun {
+        self.launch("reopen", "none", &[("ROOST_POWER_FAILS_AT", &write.to_string())])
+    }
+
+    /// Returns how often a segment was written to, in all runs on this disk.
+    pub fn segment_writes(&self) -> usize {
+        fs::read_to_string(self.journal()).unwrap().lines().filter(|line| line.starts_with("P\t")).count()
+    }
+
     fn journal(&self) -> PathBuf {
         self.root.path().join("journal")
     }

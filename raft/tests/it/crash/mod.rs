@@ -73,6 +73,27 @@ fn the_power_fails_at_each_write_into_the_padding() {
 }
 
 #[test]
+fn the_power_fails_at_each_write_of_a_start() {
+    for write in 1.. {
+        let crashed = run("padded", "log.before_append:4", &[]).reopen_until_write(write);
+        check_log(&crashed.lose_power(|_| true)).unwrap_or_else(|reason| panic!("{write}: {reason}"));
+        if !crashed.aborted {
+            return assert!(write > 3, "a start has only {write} writes");
+        }
+    }
+}
+
+/// After a failed sync the kernel shows bytes that it will never write.
+#[test]
+fn a_start_writes_again_only_what_was_not_acknowledged() {
+    for (point, expected) in [("log.before_append:4", 0), ("log.segment_written:4", 1)] {
+        let crashed = run("padded", point, &[]);
+        let before = crashed.segment_writes();
+        assert_eq!(crashed.run_again("reopen", "none").segment_writes() - before, expected, "{point}");
+    }
+}
+
+#[test]
 fn an_acknowledged_vote_survives() {
     crash_at_each("log", &["log.vote_written"], &[1, 2, 3], check_log);
 }
