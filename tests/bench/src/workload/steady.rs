@@ -121,6 +121,7 @@ impl Bench {
     async fn measure(&self) -> Result<Vec<Sample>> {
         let Minutes { early, late, stored_mib, written_per_put } = self.run_minutes().await?;
         let rate = self.metric("put of 256 B, minutes 3 and 4", "puts/s", put_goal(self.clients));
+        let decay = self.metric("puts in minutes 3 and 4 over minutes 1 and 2", "x", Goal::OursAtLeast(0.85));
         let slowest = self.metric("the slowest ten seconds of these over their mean", "x", Goal::OursAtLeast(0.8));
         let written = self.metric("a node's writes to its disk for such a put", "B", Goal::RatioAtMost(0.5));
         Ok(vec![
@@ -129,6 +130,7 @@ impl Bench {
             Sample::cpu("put of 256 B, minutes 3 and 4: servers' CPU", rate, &late),
             Sample::new(slowest, late.lowest_per_second() / late.per_second()),
             Sample::new(written, written_per_put),
+            Sample::new(decay, late.per_second() / early.per_second()),
             Sample::new(self.metric("most data of a node in minutes 3 and 4", "MiB", Goal::None), stored_mib),
         ])
     }

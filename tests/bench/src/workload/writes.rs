@@ -23,6 +23,7 @@ pub const KEYS: u64 = 10_000;
 const COLLECTIONS: usize = 1000;
 
 const PUT: &str = "put of 256 B";
+const PUT_P99: &str = "put of 256 B: p99";
 const PUT_CPU: &str = "put of 256 B: servers' CPU";
 const CLIENTS: [usize; 3] = [1, 64, 256];
 const ALTER: Metric = Metric {
@@ -45,8 +46,10 @@ pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
     for clients in CLIENTS {
         let stats = full_log::run(&cluster, Putter::new_many(clients, &channels, KEYS), length).await?;
         let rate = Metric { workload: PUT, clients: clients as u64, unit: "puts/s", goal: put_goal(clients) };
+        let p99 = Metric { workload: PUT_P99, unit: "ms", goal: Goal::RatioAtMost(1.0), ..rate };
         samples.push(Sample::throughput(rate, &stats));
         samples.push(Sample::cpu(PUT_CPU, rate, &stats));
+        samples.push(Sample::new(p99, stats.latency_ms(0.99)));
         if side == Side::Etcd && clients as u64 == ALTER.clients {
             samples.push(Sample::throughput(ALTER, &stats));
         }
