@@ -12,11 +12,13 @@ use roost_raft::apply::StateHash;
 use roost_raft::error::MembershipError;
 use roost_raft::host::{HostStatus, LogLine, MemberStatus, NodeState};
 use roost_raft::machine::Machine;
+use roost_raft::snapshot::write_snapshot;
 use roost_raft::system::{self, AlarmKind};
 use roost_raft::types::Member;
 use roost_state_machine::pb::admin;
 use roost_state_machine::state::engine::disarm::DisarmAlarm;
 use roost_state_machine::state::engine::invariant::ALARM;
+use roost_state_machine::state::keyspace::WithoutHistory;
 
 use super::node::{AdminNode, SnapshotSource};
 use super::vitals::VitalsSource;
@@ -126,7 +128,7 @@ impl<M: Machine> AdminNode for HostNode<M> {
         if let Err(error) = &barrier {
             tracing::warn!(%error, "saving a snapshot that may lack the latest writes");
         }
-        let (header, data) = self.host.pin_snapshot().await.map_err(storage_error)?;
+        let (header, rows) = self.host.pin_snapshot().map_err(storage_error)?;
         let begin = admin::SnapshotBegin {
             node_id: header.node_id,
             cluster_id: header.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
@@ -135,7 +137,9 @@ impl<M: Machine> AdminNode for HostNode<M> {
             state_hash: hash_bytes(&header.hash),
             may_be_stale: barrier.is_err(),
         };
-        Ok(SnapshotSource { begin, write: Box::new(move |out: &mut dyn io::Write| data.write_to(out).map(drop)) })
+        let write =
+            move |out: &mut dyn io::Write| write_snapshot(&WithoutHistory::new(rows.as_ref())?, &header, out).map(drop);
+        Ok(SnapshotSource { begin, write: Box::new(write) })
     }
 
     async fn build_snapshot(&self) -> Result<u64, AdminError> {

@@ -51,7 +51,8 @@ pub trait AdminNode: Send + Sync + 'static {
     /// Starts a leader transfer to `to`, or else to the best candidate. Poll `status` to learn whether it succeeded.
     async fn start_transfer(&self, to: Option<u64>) -> Result<(), AdminError>;
 
-    /// Pins the current state. If there is a quorum, the state includes every write acknowledged before the call.
+    /// Pins the current state for a restore, without the history of the etcd key space. If there is a quorum, the state
+    /// includes every write acknowledged before the call.
     async fn pin_snapshot(&self) -> Result<SnapshotSource, AdminError>;
 
     /// Builds a snapshot, which allows the Raft log to be truncated, and returns the snapshot's last index.

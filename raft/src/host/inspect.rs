@@ -1,5 +1,6 @@
 //! Inspects a node: its snapshot as a stream, its committed log as text, its recent state hashes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -9,9 +10,9 @@ use super::node::RaftNode;
 use crate::apply::StateHash;
 use crate::codec;
 use crate::error::MembershipError;
-use crate::kv::Space;
+use crate::kv::{Read, Space};
 use crate::machine::Machine;
-use crate::snapshot::{SnapshotData, SnapshotHeader};
+use crate::snapshot::SnapshotHeader;
 use crate::system::SystemCommand;
 use crate::types::{CommandKind, Payload};
 
@@ -29,13 +30,9 @@ pub struct LogLine {
 
 impl<M: Machine> RaftNode<M> {
     /// Pins the current state, to be written as a snapshot file.
-    pub async fn pin_snapshot(&self) -> std::io::Result<(SnapshotHeader, SnapshotData)> {
-        let snapshot = self.shared.snapshot().await?;
-        let header = match &snapshot.snapshot {
-            SnapshotData::Pinned { header, .. } => header.as_ref().clone(),
-            SnapshotData::File(file) => file.header.clone(),
-        };
-        Ok((header, snapshot.snapshot))
+    pub fn pin_snapshot(&self) -> std::io::Result<(SnapshotHeader, Arc<dyn Read>)> {
+        let view = self.shared.view();
+        Ok((SnapshotHeader::from_view(&view)?, view.into_rows()))
     }
 
     /// Returns the approximate size, on disk and in memory, of everything that a snapshot would contain.

@@ -74,7 +74,7 @@ pub fn write_snapshot(view: &dyn Read, header: &SnapshotHeader, out: &mut dyn Wr
     let mut rows = 0u64;
     let mut chunk = Vec::with_capacity(CHUNK_BYTES * 2);
     for space in SPACES {
-        view.scan(space, KeyRange::ALL, false, &mut |key, value| {
+        view.scan_uncached(space, KeyRange::ALL, &mut |key, value| {
             chunk.push(space.0);
             chunk.extend_from_slice(&encode_length(key.len())?);
             chunk.extend_from_slice(&encode_length(value.len())?);

@@ -242,9 +242,9 @@ async fn the_log_can_be_shown_in_readable_form() {
     assert_eq!(line.kind, "command");
     assert!(line.text.contains("Put"), "{line:?}");
     assert!(lines.iter().any(|line| line.kind == "membership"));
-    let (header, data) = cluster.host(1).pin_snapshot().await.unwrap();
+    let (header, rows) = cluster.host(1).pin_snapshot().unwrap();
     let mut bytes = Vec::new();
-    data.write_to(&mut bytes).unwrap();
+    roost_raft::snapshot::write_snapshot(rows.as_ref(), &header, &mut bytes).unwrap();
     assert!(header.last_log_id.is_some_and(|id| id.index >= applied.index));
     assert_eq!(roost_raft::snapshot::SnapshotReader::open(&bytes[..]).unwrap().header(), &header);
     let _ = cluster.host(1).view().unwrap().get(roost_raft::kv::Space::STATE, b"key").unwrap();

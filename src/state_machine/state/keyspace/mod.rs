@@ -23,6 +23,7 @@ mod run_txn;
 mod sweep;
 mod txn;
 pub(super) mod versions;
+mod without_history;
 pub mod woodpecker;
 mod write;
 
@@ -45,6 +46,7 @@ pub use rows::Revisions;
 pub use run_txn::RunTxn;
 pub use sweep::{HistorySweeper, SweepSizes};
 pub use txn::is_read_only;
+pub use without_history::WithoutHistory;
 
 pub use crate::state::engine::event::KeysChanged;
 use crate::state::engine::registry::{commands, replies};

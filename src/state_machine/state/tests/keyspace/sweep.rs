@@ -1,8 +1,10 @@
 //! Tests of the history sweeper: its progress is invisible to clients, and eventually no dead row is left.
 
+use std::ops::ControlFlow;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
-use roost_machine::kv::{Batch, Space, Txn};
+use roost_machine::kv::{Batch, KeyRange, MemTables, Read, Space, Txn};
 use roost_machine::machine::RowSweeper;
 
 use super::model::KvModel;
@@ -13,7 +15,7 @@ use crate::pb::etcd::kv::Event;
 use crate::state::keyspace::*;
 use crate::state::keyspace::{CompactHistory, ReclaimHistory};
 use crate::state::testing::*;
-use crate::state::{Command, check};
+use crate::state::{Command, RequestId, check};
 
 impl World {
     fn sweep_step(&mut self, sweeper: &mut HistorySweeper) -> Option<Batch> {
@@ -40,6 +42,23 @@ impl World {
     fn compact_all(&mut self) {
         let revision = revisions(&self.tables).unwrap().current;
         self.keyspace(KeyspaceCommand::Compact(CompactHistory { revision })).0.unwrap();
+    }
+
+    /// Returns what a restore makes of a backup with these rows.
+    fn restored_from(&self, backup: &dyn Read) -> World {
+        let empty = MemTables::default();
+        let mut txn = Txn::new(&empty);
+        for space in Space::REPLICATED {
+            let copy = &mut |key: &[u8], row: &[u8]| {
+                txn.put(space, key, row);
+                Ok(ControlFlow::Continue(()))
+            };
+            backup.scan_uncached(space, KeyRange::ALL, copy).unwrap();
+        }
+        skip_revisions(&mut txn, 1).unwrap();
+        let mut tables = MemTables::default();
+        tables.commit(txn.into_rows());
+        World { tables, apply_version: 13, ..self.clone() }
     }
 
     fn history_rows(&self) -> [usize; 2] {
@@ -134,6 +153,16 @@ fn the_check_misses_only_the_revisions_of_live_versions() {
     assert_eq!(findings, [0, 1, 1]);
 }
 
+#[test]
+fn a_backup_has_the_newest_change_of_each_key_and_the_wording_of_rejections() {
+    let mut world = World::default();
+    world.put_keys((0..1000).map(|number| number % 10));
+    world.delete("00009", "");
+    world.run_at(START_MS, Some(RequestId { node: 1, ..RequestId::default() }), create_database("rejected!"));
+    assert_eq!(world.history_rows(), [1001, 62]);
+    assert_eq!(world.restored_from(&WithoutHistory::new(&world.tables).unwrap()).history_rows(), [9, 1]);
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Op),
@@ -188,6 +217,20 @@ fn assert_equivalent(swept: &World, unswept: &World) {
     assert_eq!(watch_events(swept, b"a", b""), watch_events(unswept, b"a", b""));
     assert_eq!(watch_events(swept, b"\0", b"\0"), watch_events(unswept, b"\0", b"\0"));
     assert_eq!(check::run(&swept.tables, &|| false).unwrap().findings, []);
+}
+
+fn assert_backup_needs_no_history(world: &World) {
+    let mut lean = world.restored_from(&WithoutHistory::new(&world.tables).unwrap());
+    let mut whole = world.restored_from(&world.tables);
+    assert_equivalent(&lean, &whole);
+    for world in [&mut lean, &mut whole] {
+        world.put("a", "later");
+    }
+    assert_equivalent(&lean, &whole);
+    for world in [&mut lean, &mut whole] {
+        world.sweep();
+    }
+    assert_eq!(history(&lean), history(&whole));
 }
 
 proptest! {
@@ -256,6 +299,7 @@ proptest! {
             prop_assert_eq!(&unswept.keyspace(command).0, &wanted);
         }
         compare_all(&swept, &model, &all());
+        assert_backup_needs_no_history(&swept);
         // Compact once more, because apply may have deleted rows at the previous compaction's own revision.
         let last = PutRequest { key: b"last".to_vec(), ..Default::default() };
         for op in [Op::Put(last), Op::Compact(model.current() + 1)] {
