@@ -8,12 +8,9 @@ use std::path::Path;
 use super::segment::Record;
 use crate::failpoint;
 
-/// A sync of a file that has grown also waits for the file system's journal. So while all writes are small, one that
-/// reaches the end of the file is followed by zeros, which the next replace. Under more load that would only write most
-/// bytes twice.
-const SMALL_WRITE_BYTES_MAX: usize = 4 << 10;
-const SMALL_WRITES_BEFORE_PADDING: usize = 8;
-const PADDING_BYTES: usize = 128 << 10;
+/// A sync of a file that has grown must also store its size, so the file grows ahead in steps. They are holes: written
+/// zeros would fill large pages of the kernel's cache, which each small write then marks as dirty.
+const GROWTH_BYTES: u64 = 128 << 10;
 
 pub(super) struct SegmentWriter {
     file: File,
@@ -21,15 +18,13 @@ pub(super) struct SegmentWriter {
     end: u64,
     /// The end of the zeros.
     file_bytes: u64,
-    /// The small writes since the last large one.
-    small_writes: usize,
 }
 
 impl SegmentWriter {
     /// Opens or creates the file, and durably makes it end at `end`. Whatever followed must never be read as records.
     pub fn open(path: &Path, end: u64) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        let mut writer = SegmentWriter { file, end, file_bytes: end, small_writes: 0 };
+        let mut writer = SegmentWriter { file, end, file_bytes: end };
         writer.trim()?;
         path.parent().map_or(Ok(()), sync_dir)?;
         Ok(writer)
@@ -61,12 +56,11 @@ impl SegmentWriter {
             ends.push(self.end + bytes.len() as u64);
         }
         let end = self.end + bytes.len() as u64;
-        self.small_writes = if bytes.len() <= SMALL_WRITE_BYTES_MAX { self.small_writes + 1 } else { 0 };
-        if end > self.file_bytes && self.small_writes >= SMALL_WRITES_BEFORE_PADDING {
-            bytes.resize(bytes.len() + PADDING_BYTES, 0);
+        if end > self.file_bytes {
+            self.file_bytes = end.next_multiple_of(GROWTH_BYTES);
+            self.file.set_len(self.file_bytes)?;
         }
         self.file.write_all_at(&bytes, self.end)?;
-        self.file_bytes = self.file_bytes.max(self.end + bytes.len() as u64);
         self.end = end;
         failpoint::point("log.segment_written");
         self.file.sync_data()?;
