@@ -14,7 +14,6 @@ use tokio::sync::{broadcast, watch};
 use super::StateHash;
 use super::position::AppliedPosition;
 use crate::failpoint;
-use crate::injected_bug;
 use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 use crate::machine::Machine;
 use crate::offload::blocking;
@@ -55,7 +54,9 @@ pub(crate) struct SharedState<M: Machine> {
     old_rows: RwLock<Option<Arc<dyn Read>>>,
     /// The number of snapshots installed so far. It changes only while `old_rows` is locked.
     generation: AtomicU64,
-    pub(super) last_snapshot: Mutex<Option<Snapshot>>,
+    /// Whether this process has built or installed a snapshot. At its start Raft must get none: it would take the
+    /// entries up to it for flushed.
+    pub(super) has_snapshot: AtomicBool,
     /// Decoded system rows. They are replaced before the index that changed them is published.
     pub(super) system: RwLock<Arc<SystemState>>,
     recent_hashes: Mutex<VecDeque<(u64, StateHash)>>,
@@ -95,10 +96,6 @@ impl StateView {
     pub fn into_rows(self) -> Arc<dyn Read> {
         self.rows
     }
-
-    pub(crate) fn rows(&self) -> Arc<dyn Read> {
-        self.rows.clone()
-    }
 }
 
 impl Read for StateView {
@@ -133,7 +130,7 @@ impl<M: Machine> SharedState<M> {
             snapshot_dir,
             old_rows: RwLock::new(None),
             generation: AtomicU64::new(0),
-            last_snapshot: Mutex::new(None),
+            has_snapshot: AtomicBool::new(false),
             system: RwLock::new(system),
             recent_hashes: Mutex::new(VecDeque::with_capacity(RECENT_HASHES_MAX)),
             checkpoints: Mutex::new(VecDeque::with_capacity(CHECKPOINTS_MAX)),
@@ -214,16 +211,12 @@ impl<M: Machine> SharedState<M> {
     }
 
     /// Pins a Raft snapshot of the current state. Its entries are committed, and so durable on a quorum.
-    pub async fn snapshot(&self) -> io::Result<Snapshot> {
+    pub fn snapshot(&self) -> io::Result<Snapshot> {
         let view = self.view();
-        let mut header = SnapshotHeader::from_view(&view)?;
-        if injected_bug::is_active("snapshot-late-metadata") {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            header.last_log_id = self.view().position()?.applied;
-        }
+        let header = SnapshotHeader::from_view(&view)?;
         let meta = header.meta();
         failpoint::point("snapshot.built");
-        Ok(Snapshot { meta, snapshot: SnapshotData::Pinned { rows: view.rows(), header: Arc::new(header) } })
+        Ok(Snapshot { meta, snapshot: SnapshotData::Pinned { rows: view.into_rows(), header: Arc::new(header) } })
     }
 
     pub fn system(&self) -> Arc<SystemState> {

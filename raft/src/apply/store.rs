@@ -8,6 +8,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use futures::{FutureExt, Stream, StreamExt};
@@ -105,7 +106,6 @@ impl<M: Machine> StateStore<M> {
         shared.machine.on_restore(shared.engine.as_ref())?;
         *shared.system.write() = SystemState::read(shared.engine.as_ref())?;
         shared.record_hash(&self.position);
-        *shared.last_snapshot.lock() = None;
         shared.advance_visible_index(meta.last_log_id);
         shared.finish_install();
         Ok(())
@@ -338,13 +338,16 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let shared = self.shared.clone();
         let index = self.position.index();
         shared.publish(self.position.applied, vec![AppliedEvents { index, events: Vec::new() }]);
-        let latest = shared.snapshot().await?;
-        *shared.last_snapshot.lock() = Some(latest);
+        shared.has_snapshot.store(true, Ordering::SeqCst);
         Ok(())
     }
 
+    /// Pins the newest state. A view that was kept since the last build would keep all rows that were deleted since.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.shared.last_snapshot.lock().clone())
+        if !self.shared.has_snapshot.load(Ordering::SeqCst) {
+            return Ok(None);
+        }
+        self.shared.snapshot().map(Some)
     }
 }
 
@@ -357,14 +360,10 @@ impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let snapshot = self.shared.snapshot().await?;
+        let snapshot = self.shared.snapshot()?;
         // Raft may now purge the entries.
         self.shared.flush().await?;
-        let mut latest = self.shared.last_snapshot.lock();
-        // A newer snapshot may have been installed in the meantime.
-        if latest.as_ref().is_none_or(|latest| latest.meta.last_log_id <= snapshot.meta.last_log_id) {
-            *latest = Some(snapshot.clone());
-        }
+        self.shared.has_snapshot.store(true, Ordering::SeqCst);
         Ok(snapshot)
     }
 }

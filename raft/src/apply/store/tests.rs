@@ -194,6 +194,17 @@ async fn readers_see_the_old_state_until_a_snapshot_is_installed_and_wait_for_no
 }
 
 #[tokio::test]
+async fn a_built_snapshot_keeps_no_old_rows() {
+    let (_dir, mut store) = open_store(&Arc::default());
+    store.apply(futures::stream::iter([Ok(entry(1, Payload::Blank))])).await.unwrap();
+    assert!(store.get_current_snapshot().await.unwrap().is_none(), "the state is not flushed");
+    store.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    store.apply(futures::stream::iter([Ok(entry(2, Payload::Blank))])).await.unwrap();
+    let current = store.get_current_snapshot().await.unwrap().unwrap();
+    assert_eq!(current.meta.last_log_id.map(|id| id.index()), Some(2));
+}
+
+#[tokio::test]
 async fn dead_rows_are_deleted_only_from_the_state_in_which_they_were_found() {
     let far = Arc::<SpyEngine>::default();
     let engine = Arc::<SpyEngine>::default();

@@ -186,8 +186,9 @@ async fn an_empty_node_catches_up_by_snapshot_after_a_purge() {
     let two = cluster.launch_non_member(2).await;
     let added = change!(cluster, leader => leader.add_learner(2, two.clone()));
     wait_for_catch_up(&cluster, 2, added).await;
-    let status = cluster.host(2).status().unwrap();
-    assert!(status.first_log_index > 1, "it got a snapshot: {status:?}");
+    // Raft's metrics follow the installation.
+    let first_log_index = || cluster.host(2).status().unwrap().first_log_index;
+    eventually("it got a snapshot", async || (first_log_index() > 1).then_some(())).await;
     cluster.assert_converged([1, 2]).await;
     change!(cluster, leader => leader.promote(2, false));
     // Data from a snapshot survives a restart.
