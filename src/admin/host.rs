@@ -12,13 +12,13 @@ use roost_raft::apply::StateHash;
 use roost_raft::error::MembershipError;
 use roost_raft::host::{HostStatus, LogLine, MemberStatus, NodeState};
 use roost_raft::machine::Machine;
-use roost_raft::snapshot::write_snapshot;
+use roost_raft::snapshot::write_kept_rows;
 use roost_raft::system::{self, AlarmKind};
 use roost_raft::types::Member;
 use roost_state_machine::pb::admin;
 use roost_state_machine::state::engine::disarm::DisarmAlarm;
 use roost_state_machine::state::engine::invariant::ALARM;
-use roost_state_machine::state::keyspace::WithoutHistory;
+use roost_state_machine::state::keyspace::HistoryFilter;
 
 use super::node::{AdminNode, SnapshotSource};
 use super::vitals::VitalsSource;
@@ -137,8 +137,10 @@ impl<M: Machine> AdminNode for HostNode<M> {
             state_hash: hash_bytes(&header.hash),
             may_be_stale: barrier.is_err(),
         };
-        let write =
-            move |out: &mut dyn io::Write| write_snapshot(&WithoutHistory::new(rows.as_ref())?, &header, out).map(drop);
+        let write = move |out: &mut dyn io::Write| {
+            let mut filter = HistoryFilter::new(rows.as_ref());
+            write_kept_rows(rows.as_ref(), &header, |space, key, row| filter.keeps(space, key, row), out).map(drop)
+        };
         Ok(SnapshotSource { begin, write: Box::new(write) })
     }
 

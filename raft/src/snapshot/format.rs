@@ -24,6 +24,8 @@ const CHUNK_TAG: u8 = 1;
 const TRAILER_TAG: u8 = 2;
 /// A chunk is closed once it has this size.
 const CHUNK_BYTES: usize = 256 << 10;
+/// A chunk is also sent after so many bytes of omitted rows, even if it is empty, or its receiver would time out.
+const OMITTED_BYTES_MAX: usize = 4 << 20;
 /// A longer chunk or header is corrupt, because the largest proposal bounds the size of a row.
 const CHUNK_BYTES_MAX: u32 = 64 << 20;
 
@@ -43,9 +45,6 @@ impl HashingWriter<'_> {
     }
 
     fn write_chunk(&mut self, rows: &mut Vec<u8>) -> io::Result<()> {
-        if rows.is_empty() {
-            return Ok(());
-        }
         self.put(&[CHUNK_TAG])?;
         self.put(&encode_length(rows.len())?)?;
         self.put(&crc32fast::hash(rows).to_be_bytes())?;
@@ -63,8 +62,27 @@ fn encode_length(len: usize) -> io::Result<[u8; 4]> {
     }
 }
 
+fn encode_row(chunk: &mut Vec<u8>, space: Space, key: &[u8], value: &[u8]) -> io::Result<()> {
+    chunk.push(space.0);
+    chunk.extend_from_slice(&encode_length(key.len())?);
+    chunk.extend_from_slice(&encode_length(value.len())?);
+    chunk.extend_from_slice(key);
+    chunk.extend_from_slice(value);
+    Ok(())
+}
+
 /// Streams the replicated rows of `view`. Returns their number.
 pub fn write_snapshot(view: &dyn Read, header: &SnapshotHeader, out: &mut dyn Write) -> io::Result<u64> {
+    write_kept_rows(view, header, |_, _, _| Ok(true), out)
+}
+
+/// Like [`write_snapshot`], but asks `keeps` for each row. It may omit only rows outside the state hash.
+pub fn write_kept_rows(
+    view: &dyn Read,
+    header: &SnapshotHeader,
+    mut keeps: impl FnMut(Space, &[u8], &[u8]) -> io::Result<bool>,
+    out: &mut dyn Write,
+) -> io::Result<u64> {
     let mut out = HashingWriter { out, hasher: blake3::Hasher::new() };
     let head = codec::encode(header)?;
     out.put(MAGIC)?;
@@ -72,22 +90,29 @@ pub fn write_snapshot(view: &dyn Read, header: &SnapshotHeader, out: &mut dyn Wr
     out.put(&head)?;
     out.put(&crc32fast::hash(&head).to_be_bytes())?;
     let mut rows = 0u64;
+    let mut omitted_bytes = 0;
     let mut chunk = Vec::with_capacity(CHUNK_BYTES * 2);
     for space in SPACES {
         view.scan_uncached(space, KeyRange::ALL, &mut |key, value| {
-            chunk.push(space.0);
-            chunk.extend_from_slice(&encode_length(key.len())?);
-            chunk.extend_from_slice(&encode_length(value.len())?);
-            chunk.extend_from_slice(key);
-            chunk.extend_from_slice(value);
-            rows += 1;
+            if keeps(space, key, value)? {
+                encode_row(&mut chunk, space, key, value)?;
+                rows += 1;
+            } else {
+                omitted_bytes += key.len() + value.len();
+            }
             if chunk.len() >= CHUNK_BYTES {
                 out.write_chunk(&mut chunk)?;
+            } else if omitted_bytes >= OMITTED_BYTES_MAX {
+                omitted_bytes = 0;
+                out.write_chunk(&mut chunk)?;
+                out.out.flush()?;
             }
             Ok(ControlFlow::Continue(()))
         })?;
     }
-    out.write_chunk(&mut chunk)?;
+    if !chunk.is_empty() {
+        out.write_chunk(&mut chunk)?;
+    }
     let digest = *out.hasher.finalize().as_bytes();
     out.out.write_all(&[TRAILER_TAG])?;
     out.out.write_all(&rows.to_be_bytes())?;
@@ -230,4 +255,47 @@ fn parse_row(rest: &mut &[u8]) -> Option<SnapshotRow> {
     let space = SPACES.into_iter().find(|candidate| candidate.0 == *space)?;
     *rest = tail;
     Some((space, key.to_vec(), value.to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{MemTables, Txn};
+
+    /// Records its length at each flush.
+    #[derive(Default)]
+    struct Receiver {
+        bytes: Vec<u8>,
+        flushed: Vec<usize>,
+    }
+
+    impl Write for Receiver {
+        fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+            self.bytes.write(data)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            self.flushed.push(self.bytes.len());
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn bytes_keep_arriving_while_rows_are_omitted() {
+        let tables = MemTables::default();
+        let mut txn = Txn::new(&tables);
+        for key in 0..4 {
+            txn.put(Space::REVISIONS, [key], vec![0; OMITTED_BYTES_MAX]);
+        }
+        let membership = Default::default();
+        let hash = StateHash::default();
+        let header = SnapshotHeader { cluster_id: None, node_id: 1, last_log_id: None, membership, hash };
+        let mut out = Receiver::default();
+        write_kept_rows(&txn, &header, |_, key, _| Ok(key == [3]), &mut out).unwrap();
+        out.flushed.dedup();
+        assert_eq!(out.flushed.len(), 4, "for each omitted row, and at the end");
+        let mut reader = SnapshotReader::open(out.bytes.as_slice()).unwrap();
+        while reader.next_chunk().unwrap().is_some() {}
+        assert_eq!(reader.rows(), 1);
+    }
 }

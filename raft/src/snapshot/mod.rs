@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use format::{SnapshotReader, write_snapshot};
+pub use format::{SnapshotReader, write_kept_rows, write_snapshot};
 pub use install::{install, resume_install, stage};
 pub use sealed::SealWriter;
 pub(crate) use sealed::open_content;

@@ -44,16 +44,19 @@ impl World {
         self.keyspace(KeyspaceCommand::Compact(CompactHistory { revision })).0.unwrap();
     }
 
-    /// Returns what a restore makes of a backup with these rows.
-    fn restored_from(&self, backup: &dyn Read) -> World {
+    /// Returns what a restore makes of a backup.
+    fn restored(&self, with_history: bool) -> World {
+        let mut filter = HistoryFilter::new(&self.tables);
         let empty = MemTables::default();
         let mut txn = Txn::new(&empty);
         for space in Space::REPLICATED {
             let copy = &mut |key: &[u8], row: &[u8]| {
-                txn.put(space, key, row);
+                if with_history || filter.keeps(space, key, row)? {
+                    txn.put(space, key, row);
+                }
                 Ok(ControlFlow::Continue(()))
             };
-            backup.scan_uncached(space, KeyRange::ALL, copy).unwrap();
+            self.tables.scan_uncached(space, KeyRange::ALL, copy).unwrap();
         }
         skip_revisions(&mut txn, 1).unwrap();
         let mut tables = MemTables::default();
@@ -160,7 +163,7 @@ fn a_backup_has_the_newest_change_of_each_key_and_the_wording_of_rejections() {
     world.delete("00009", "");
     world.run_at(START_MS, Some(RequestId { node: 1, ..RequestId::default() }), create_database("rejected!"));
     assert_eq!(world.history_rows(), [1001, 62]);
-    assert_eq!(world.restored_from(&WithoutHistory::new(&world.tables).unwrap()).history_rows(), [9, 1]);
+    assert_eq!(world.restored(false).history_rows(), [9, 1]);
 }
 
 #[derive(Clone, Debug)]
@@ -220,8 +223,8 @@ fn assert_equivalent(swept: &World, unswept: &World) {
 }
 
 fn assert_backup_needs_no_history(world: &World) {
-    let mut lean = world.restored_from(&WithoutHistory::new(&world.tables).unwrap());
-    let mut whole = world.restored_from(&world.tables);
+    let mut lean = world.restored(false);
+    let mut whole = world.restored(true);
     assert_equivalent(&lean, &whole);
     for world in [&mut lean, &mut whole] {
         world.put("a", "later");
