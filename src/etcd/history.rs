@@ -7,9 +7,14 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
 use roost_state_machine::state::keyspace::{self, CompactHistory, Revisions};
 
-/// Interval between automatic compactions. Each keeps the revision that was current at the previous one, however much
-/// was written since, because a watcher may reconnect that late.
-const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between automatic compactions. A longer one would store more, and delete it in larger bursts.
+const COMPACT_INTERVAL: Duration = Duration::from_secs(15);
+/// A compaction keeps the revision that was current this many intervals ago, however much was written since, because a
+/// watcher may reconnect a minute late.
+const RETAINED_INTERVALS: usize = 4;
+
+/// The revisions that were current at the last compactions, oldest first.
+type RecentRevisions = [i64; RETAINED_INTERVALS];
 
 pub struct HistoryCompactor {
     /// Number of revisions that automatic compaction keeps; 0 turns it off.
@@ -27,10 +32,10 @@ impl LeaderTask for HistoryCompactor {
         if self.keep_revisions == 0 {
             return std::future::pending().await;
         }
-        let mut prev_revision = 0;
+        let mut recent = RecentRevisions::default();
         loop {
             tokio::time::sleep(self.interval).await;
-            if let Err(error) = self.compact(leader, &mut prev_revision).await {
+            if let Err(error) = self.compact(leader, &mut recent).await {
                 tracing::warn!(term = leader.term(), %error, "history not compacted; retrying");
             }
         }
@@ -42,11 +47,11 @@ impl HistoryCompactor {
         Arc::new(HistoryCompactor { keep_revisions, interval: COMPACT_INTERVAL })
     }
 
-    /// `prev_revision` is the revision that was current at the previous call.
-    async fn compact(&self, leader: &Leader, prev_revision: &mut i64) -> Result<(), CallError> {
+    async fn compact(&self, leader: &Leader, recent: &mut RecentRevisions) -> Result<(), CallError> {
         let Revisions { current, compacted } = keyspace::revisions(leader.view()?.as_ref())?;
         let oldest_retained = current.saturating_sub(i64::try_from(self.keep_revisions).unwrap_or(i64::MAX));
-        let revision = oldest_retained.min(std::mem::replace(prev_revision, current));
+        let revision = oldest_retained.min(std::mem::replace(&mut recent[0], current));
+        recent.rotate_left(1);
         if revision > compacted {
             // The command is refused if a client has compacted further in the meantime.
             let _ = leader.propose(CompactHistory { revision }).await?;
@@ -139,14 +144,14 @@ mod tests {
         fixture.tasks.abort();
         let task = HistoryCompactor::new(10);
         let leader = Leader::new(fixture.proposer.clone(), 1);
-        let mut prev_revision = 0;
+        let mut recent = RecentRevisions::default();
         let mut compacted = Vec::new();
-        for puts in [30, 200, 0] {
+        for puts in [30, 200, 50, 0, 0, 0, 0] {
             fixture.put(puts).await;
-            task.compact(&leader, &mut prev_revision).await.unwrap();
+            task.compact(&leader, &mut recent).await.unwrap();
             compacted.push(fixture.compacted());
         }
-        assert_eq!(compacted, [0, 31, 221]);
+        assert_eq!(compacted, [0, 0, 0, 0, 31, 231, 271]);
         fixture.tasks = tokio::spawn(async {});
     }
 }

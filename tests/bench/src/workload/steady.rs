@@ -1,5 +1,5 @@
 //! Runs puts for minutes, to include all periodic work: both sides keep a minute of history and purge their Raft
-//! logs, and Roost compares state hashes. The first large compaction happens when a cluster is two minutes old.
+//! logs, and Roost compares state hashes. etcd's first large compaction happens when it is two minutes old.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
