@@ -106,8 +106,11 @@ impl Register {
     /// Adds the states that further calls lead to, and omits those that another covers.
     fn explore(&mut self, now: Time) {
         let mut queue = VecDeque::from(std::mem::take(&mut self.states));
+        // Only states of one group can cover each other, and a long outage leaves thousands.
+        let mut groups: BTreeMap<_, Vec<State>> = BTreeMap::new();
         while let Some(state) = queue.pop_front() {
-            if self.states.iter().any(|known| known.covers(&state)) {
+            let group = groups.entry((state.value, state.found.clone())).or_default();
+            if group.iter().any(|known| known.covers(&state)) {
                 continue;
             }
             for (id, access) in self.waiting.iter().filter(|(id, _)| !state.found.contains_key(id)) {
@@ -120,9 +123,10 @@ impl Register {
                 next.spent.insert(*id);
                 queue.push_back(next);
             }
-            self.states.retain(|known| !state.covers(known));
-            self.states.push(state);
+            group.retain(|known| !state.covers(known));
+            group.push(state);
         }
+        self.states = groups.into_values().flatten().collect();
         let values = BTreeSet::from_iter(self.states.iter().map(|state| state.value));
         if self.past.last().is_none_or(|(_, last)| *last != values) {
             self.past.push((now, values));
