@@ -20,7 +20,7 @@ use roost_state_machine::state::engine::disarm::DisarmAlarm;
 use roost_state_machine::state::engine::invariant::ALARM;
 use roost_state_machine::state::keyspace::HistoryFilter;
 
-use super::node::{AdminNode, SnapshotSource};
+use super::node::{AdminNode, KeyHistory, SnapshotSource};
 use super::vitals::VitalsSource;
 use super::{AdminError, invariant};
 use crate::limits;
@@ -122,7 +122,7 @@ impl<M: Machine> AdminNode for HostNode<M> {
         Ok(self.host.start_transfer(to).await.map(drop)?)
     }
 
-    async fn pin_snapshot(&self) -> Result<SnapshotSource, AdminError> {
+    async fn pin_snapshot(&self, history: KeyHistory) -> Result<SnapshotSource, AdminError> {
         // A node without a quorum may hold the last copy of the state, so save the snapshot even if the barrier fails.
         let barrier = self.host.read_barrier((Instant::now() + limits::SNAPSHOT_BARRIER_TIMEOUT).into()).await;
         if let Err(error) = &barrier {
@@ -139,7 +139,9 @@ impl<M: Machine> AdminNode for HostNode<M> {
         };
         let write = move |out: &mut dyn io::Write| {
             let mut filter = HistoryFilter::new(rows.as_ref());
-            write_kept_rows(rows.as_ref(), &header, |space, key, row| filter.keeps(space, key, row), out).map(drop)
+            let keeps =
+                |space, key: &[u8], row: &[u8]| Ok(history == KeyHistory::Included || filter.keeps(space, key, row)?);
+            write_kept_rows(rows.as_ref(), &header, keeps, out).map(drop)
         };
         Ok(SnapshotSource { begin, write: Box::new(write) })
     }

@@ -35,6 +35,6 @@ pub use health::{MemberFinding, member_findings};
 pub use host::HostNode;
 pub use invariant::invariant_series;
 pub use member_client::MemberClient;
-pub use node::{AdminNode, SnapshotSource};
+pub use node::{AdminNode, KeyHistory, SnapshotSource};
 pub use service::AdminService;
 pub use vitals::VitalsSource;

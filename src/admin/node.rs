@@ -16,6 +16,13 @@ pub struct SnapshotSource {
     pub write: WriteSnapshot,
 }
 
+/// Whether a snapshot has the old revisions of etcd keys. A restore needs none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyHistory {
+    Included,
+    Omitted,
+}
+
 /// The administrative operations of one node. Membership changes return the Raft log index of their entry.
 #[tonic::async_trait]
 pub trait AdminNode: Send + Sync + 'static {
@@ -51,9 +58,8 @@ pub trait AdminNode: Send + Sync + 'static {
     /// Starts a leader transfer to `to`, or else to the best candidate. Poll `status` to learn whether it succeeded.
     async fn start_transfer(&self, to: Option<u64>) -> Result<(), AdminError>;
 
-    /// Pins the current state for a restore, without the history of the etcd key space. If there is a quorum, the state
-    /// includes every write acknowledged before the call.
-    async fn pin_snapshot(&self) -> Result<SnapshotSource, AdminError>;
+    /// Pins the current state. If there is a quorum, the state includes every write acknowledged before the call.
+    async fn pin_snapshot(&self, history: KeyHistory) -> Result<SnapshotSource, AdminError>;
 
     /// Builds a snapshot, which allows the Raft log to be truncated, and returns the snapshot's last index.
     async fn build_snapshot(&self) -> Result<u64, AdminError>;

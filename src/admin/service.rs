@@ -13,7 +13,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use super::{AdminError, AdminNode, MemberClient, health, leader, member, raft_log, replace, snapshot, status};
+use super::{
+    AdminError, AdminNode, KeyHistory, MemberClient, health, leader, member, raft_log, replace, snapshot, status,
+};
 use crate::limits;
 
 /// Maximum number of concurrent Raft log tails. A tail in follow mode runs until its caller disconnects.
@@ -201,7 +203,7 @@ impl Admin for AdminService {
 
     async fn snapshot_save(&self, _: Request<SnapshotSaveRequest>) -> RpcResult<Self::SnapshotSaveStream> {
         let permit = try_acquire(&self.save_permits, "snapshots being saved")?;
-        let source = self.node.pin_snapshot().await?;
+        let source = self.node.pin_snapshot(KeyHistory::Omitted).await?;
         Ok(Response::new(ReceiverStream::new(snapshot::save(source, permit))))
     }
 

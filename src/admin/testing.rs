@@ -12,7 +12,7 @@ use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 use roost_state_machine::pb::admin::*;
 use tonic::transport::Server;
 
-use crate::{AdminError, AdminNode, AdminService, MemberClient, SnapshotSource};
+use crate::{AdminError, AdminNode, AdminService, KeyHistory, MemberClient, SnapshotSource};
 
 /// A node whose membership changes as requested and whose learners catch up at once.
 pub struct MemoryNode {
@@ -151,7 +151,7 @@ impl AdminNode for MemoryNode {
         })
     }
 
-    async fn pin_snapshot(&self) -> Result<SnapshotSource, AdminError> {
+    async fn pin_snapshot(&self, _: KeyHistory) -> Result<SnapshotSource, AdminError> {
         let data = self.snapshot.clone();
         let begin = SnapshotBegin { node_id: 1, index: 30, ..Default::default() };
         Ok(SnapshotSource { begin, write: Box::new(move |out: &mut dyn io::Write| out.write_all(&data)) })

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roost_admin::AdminNode;
+use roost_admin::{AdminNode, KeyHistory};
 use roost_cluster::call::Call;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::rpc::AuthProof;
@@ -169,7 +169,7 @@ impl Maintenance for MaintenanceService {
     /// Streams this member's state in Roost's snapshot format, followed by the checksum that etcd's clients verify.
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let permit = self.snapshot_permits.clone().try_acquire_owned().map_err(|_| TOO_MANY_REQUESTS.status())?;
-        let source = self.node.pin_snapshot().await.map_err(|error| to_etcd(error.into()))?;
+        let source = self.node.pin_snapshot(KeyHistory::Included).await.map_err(|error| to_etcd(error.into()))?;
         if source.begin.may_be_stale {
             return Err(NO_LEADER.status());
         }

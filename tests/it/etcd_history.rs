@@ -77,3 +77,13 @@ async fn every_node_deletes_its_compacted_history_also_after_a_crash() {
     client.put("later", "", 0).await.unwrap();
     wait_for_sweep(&cluster, revision).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_state_snapshot_has_no_history() {
+    let cluster = Cluster::start_with(1, enabled()).await;
+    write(&EtcdClient::new(&cluster.addrs(1).client)).await;
+    let file = cluster.home().join("state.roost");
+    cluster.ctl(&["snapshot", "save", file.to_str().unwrap()]).await.ok();
+    let bytes = std::fs::read(file).unwrap().len();
+    assert!((2 * VALUE_BYTES..SWEPT_BYTES).contains(&bytes), "{bytes}");
+}

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use prost::Message;
-use roost_admin::SnapshotSource;
+use roost_admin::{KeyHistory, SnapshotSource};
 use roost_cluster::backup_store::{BackupStore, part_file, run_blocking, with_restored};
 use roost_cluster::leader::Leader;
 use roost_state_machine::pb::store::Backup;
@@ -51,7 +51,7 @@ impl BackupContext {
             tracing::warn!(name = row.name, reason = unflushed, "a backup is incomplete");
         }
         let node = self.node.get().ok_or_else(|| "this node cannot take snapshots".to_owned())?;
-        let source = node.pin_snapshot().await.map_err(|error| error.to_string())?;
+        let source = node.pin_snapshot(KeyHistory::Omitted).await.map_err(|error| error.to_string())?;
         drop(hold);
         if source.begin.may_be_stale {
             return Err(BackupError::Failed("no quorum confirmed that the snapshot has all writes".to_owned()));
