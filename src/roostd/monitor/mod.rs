@@ -20,6 +20,7 @@ mod finding;
 mod health;
 mod health_gauges;
 mod names;
+mod peer_reach;
 mod poller;
 mod problems;
 mod reach;
@@ -229,6 +230,7 @@ impl Component for Monitor {
                 () = monitor.poll_members() => {}
                 () = monitor.poll_as_leader() => {}
                 () = monitor.stay_in_reach() => {}
+                () = monitor.stay_in_reach_of_voters() => {}
                 _ = shutdown.requested() => {}
             }
         })

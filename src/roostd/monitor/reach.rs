@@ -43,7 +43,7 @@ impl Monitor {
             // One round may have met a lost packet.
             let missed = &lost & &lost_before;
             if !missed.is_empty() {
-                self.hand_over(self.find_successors(&addresses(&workers), &missed).await).await;
+                self.hand_over(self.find_successors(&addresses(&workers), &missed).await, "Milvus' processes").await;
                 // A dead worker leads here in every round until its session ends.
                 sleep(pace(&workers)).await;
             }
@@ -85,6 +85,19 @@ impl Monitor {
         rank_successors(&own, &(missed - &own), others)
     }
 
+    /// Returns the candidates that reach all workers which this node reaches. Another would hand the leadership back.
+    pub(super) async fn without_loss_of_workers(&self, candidates: BTreeSet<u64>) -> Vec<u64> {
+        if candidates.is_empty() {
+            return Vec::new();
+        }
+        let all = addresses(&self.led_workers().unwrap_or_default());
+        let members = self.raft.members();
+        let voters = members.iter().filter(|member| candidates.contains(&member.id));
+        let ask = |voter| self.ask_voter(voter, &all);
+        let (own, others) = tokio::join!(reach(all.clone()), join_all(voters.map(ask)));
+        others.into_iter().filter(|(_, reached)| reached.is_superset(&own)).map(|(id, _)| id).collect()
+    }
+
     /// Returns those of `all` that the voter reaches, and none if it does not answer.
     async fn ask_voter(&self, voter: &ClusterMember, all: &Addresses) -> (u64, Addresses) {
         let call = |channel| async move { MonitorClient::new(channel).reach_workers(ReachWorkersRequest {}).await };
@@ -94,9 +107,9 @@ impl Monitor {
     }
 
     /// A voter may be unable to lead, for example with a full disk.
-    async fn hand_over(&self, successors: Vec<u64>) {
+    pub(super) async fn hand_over(&self, successors: Vec<u64>, reached: &str) {
         for successor in successors {
-            tracing::warn!(successor, "another node reaches more of Milvus' processes; transferring leadership");
+            tracing::warn!(successor, "another node reaches more of {reached}; transferring leadership");
             match self.admin.transfer_leadership(successor).await {
                 Ok(()) => return,
                 Err(error) => tracing::info!(%error, "leadership not transferred"),
