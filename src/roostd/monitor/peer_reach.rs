@@ -8,9 +8,10 @@ use futures::future::join_all;
 use roost_admin::MemberClient;
 use roost_cluster::peers::MemberAddress;
 use roost_cluster::raft_node::ClusterMember;
+use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::admin::admin_server::Admin;
 use roost_state_machine::pb::admin::{NodeStatus, StatusRequest};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::Request;
 
 use super::Monitor;
@@ -18,17 +19,43 @@ use super::Monitor;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The nodes notice a peer's death or return at different times, so a successor must be better this often in a row.
 const ROUNDS: usize = 5;
+/// A successor may refuse, or hand the leadership back because it is slow. So the pause after each attempt doubles,
+/// unless the link is repaired during it.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 type NodeIds = BTreeSet<u64>;
 
 impl Monitor {
     /// Runs until it is cancelled.
     pub(super) async fn stay_in_reach_of_voters(&self) {
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let successors = self.find_lasting_successors().await;
             let successors = self.without_loss_of_workers(successors).await;
+            if successors.is_empty() {
+                continue;
+            }
             self.hand_over(successors, "the voters").await;
+            if timeout(backoff.next_delay(), self.wait_for_all_voters()).await.is_ok() {
+                backoff.reset();
+            }
         }
+    }
+
+    async fn wait_for_all_voters(&self) {
+        while !self.missed_voters(&self.voters()).await.is_empty() {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn voters(&self) -> Vec<ClusterMember> {
+        self.raft.members().into_iter().filter(|member| member.voter).collect()
+    }
+
+    async fn missed_voters(&self, voters: &[ClusterMember]) -> NodeIds {
+        let status = self.admin.status(Request::new(StatusRequest {})).await;
+        status.ok().and_then(|status| unreached(status.into_inner(), voters)).unwrap_or_default()
     }
 
     async fn find_lasting_successors(&self) -> NodeIds {
@@ -49,9 +76,8 @@ impl Monitor {
         if self.term_as_leader().is_none() {
             return NodeIds::new();
         }
-        let voters: Vec<ClusterMember> = self.raft.members().into_iter().filter(|member| member.voter).collect();
-        let own = self.admin.status(Request::new(StatusRequest {})).await;
-        let own = own.ok().and_then(|status| unreached(status.into_inner(), &voters)).unwrap_or_default();
+        let voters = self.voters();
+        let own = self.missed_voters(&voters).await;
         if own.is_empty() {
             return NodeIds::new();
         }
