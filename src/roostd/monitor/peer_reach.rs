@@ -71,7 +71,7 @@ impl Monitor {
         successors
     }
 
-    /// Returns none on a follower.
+    /// Returns none on a follower. The monitor's own rounds would be too slow, because they wait for the missed voter.
     async fn find_better_linked(&self) -> NodeIds {
         if self.term_as_leader().is_none() {
             return NodeIds::new();

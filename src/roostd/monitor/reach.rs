@@ -78,10 +78,7 @@ impl Monitor {
     }
 
     async fn find_successors(&self, all: &Addresses, missed: &Addresses) -> Vec<u64> {
-        let members = self.raft.members();
-        let voters = members.iter().filter(|member| member.voter && member.id != self.raft.node_id());
-        let ask = |voter| self.ask_voter(voter, all);
-        let (own, others) = tokio::join!(reach(all.clone()), join_all(voters.map(ask)));
+        let (own, others) = self.compare_reach(all, |voter| voter != self.raft.node_id()).await;
         rank_successors(&own, &(missed - &own), others)
     }
 
@@ -91,11 +88,15 @@ impl Monitor {
             return Vec::new();
         }
         let all = addresses(&self.led_workers().unwrap_or_default());
-        let members = self.raft.members();
-        let voters = members.iter().filter(|member| candidates.contains(&member.id));
-        let ask = |voter| self.ask_voter(voter, &all);
-        let (own, others) = tokio::join!(reach(all.clone()), join_all(voters.map(ask)));
+        let (own, others) = self.compare_reach(&all, |voter| candidates.contains(&voter)).await;
         others.into_iter().filter(|(_, reached)| reached.is_superset(&own)).map(|(id, _)| id).collect()
+    }
+
+    /// Returns those of `all` that this node reaches, and the same for each voter that is asked.
+    async fn compare_reach(&self, all: &Addresses, asks: impl Fn(u64) -> bool) -> (Addresses, Vec<(u64, Addresses)>) {
+        let mut voters = self.raft.members();
+        voters.retain(|member| member.voter && asks(member.id));
+        tokio::join!(reach(all.clone()), join_all(voters.iter().map(|voter| self.ask_voter(voter, all))))
     }
 
     /// Returns those of `all` that the voter reaches, and none if it does not answer.
