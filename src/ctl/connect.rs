@@ -92,7 +92,7 @@ impl fmt::Display for Endpoint {
 }
 
 /// Parses a duration. A number without a unit means seconds.
-fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = option::parse_duration(text, Duration::from_secs(1))?;
     if !(Duration::from_millis(1)..=CTL_TIMEOUT_MAX).contains(&time) {
         return Err(format!("not between 1ms and {} s", CTL_TIMEOUT_MAX.as_secs()));

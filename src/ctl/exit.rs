@@ -42,6 +42,9 @@ pub enum CtlError {
     NotConfirmed(String),
     #[error("the cluster is {0}")]
     Unhealthy(String),
+    /// A wait has reached its time limit, and the work goes on.
+    #[error("{0}")]
+    TimedOut(String),
     /// The reader of stdout is gone: there is nothing left to do, and no message to print.
     #[error("stdout was closed")]
     StdoutClosed,
@@ -51,7 +54,7 @@ impl CtlError {
     pub fn exit_code(&self) -> u8 {
         match self {
             CtlError::StdoutClosed => 0,
-            CtlError::Failed(_) => 1,
+            CtlError::Failed(_) | CtlError::TimedOut(_) => 1,
             CtlError::Usage(_) => 2,
             CtlError::Unreachable(_) => 3,
             CtlError::NoLeader(_) => 4,
@@ -62,6 +65,11 @@ impl CtlError {
 
     pub fn is_silent(&self) -> bool {
         matches!(self, CtlError::StdoutClosed)
+    }
+
+    /// Returns whether a read that has failed in this way may succeed later.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, CtlError::Unreachable(_) | CtlError::NoLeader(_))
     }
 
     /// Converts a gRPC error from `node`.

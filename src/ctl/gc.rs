@@ -9,17 +9,16 @@ use roost_cluster::client::data::{
     PauseGarbageCollectionRequest, ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest,
     StartGarbageRunRequest,
 };
-use tokio::time::sleep;
 
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
 use super::context::Context;
 use super::data::{call_data, client, format_time, non_zero, time_or_dash};
 use super::exit::{CtlError, one_line};
-use super::limits;
 use super::option;
 use super::output::{DoneReport, Report, format_pairs, table};
 use super::session::CtlSession;
+use super::wait::{self, Poll, Progress};
 
 const LIST_JSON: &str = "\
 JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_id\": or null for all, \"ticket\",
@@ -112,14 +111,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let session = ctx.dialer.with_leader().await?;
             let request = StartGarbageRunRequest { dry };
             let id = session.call(request, async |channel, req| client(channel).start_garbage_run(req).await).await?.id;
-            let mut run = describe(&session, id).await?;
-            while wait && run.ended_ms == 0 {
-                if session.remaining() <= limits::CTL_RETRY_DELAY {
-                    return Err(CtlError::Failed(format!("run {id} has not ended yet (see `roostctl gc show {id}`)")));
-                }
-                sleep(limits::CTL_RETRY_DELAY).await;
-                run = describe(&session, id).await?;
-            }
+            let run = if wait { wait_for_run(ctx, id).await? } else { describe(&session, id).await? };
             ctx.output.print(&run)
         }
         Command::Pause { scope, length } => {
@@ -169,6 +161,15 @@ fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlEr
     ctx.output.print(&DoneReport { kind: "garbage collection", name, done }.with_text(message))
 }
 
+async fn wait_for_run(ctx: &Context, id: i64) -> Result<GarbageRun, CtlError> {
+    let poll = async || {
+        let run = describe(&ctx.dialer.any_node().await?, id).await?;
+        let progress = Progress { state: run.state.clone(), percent: None, detail: format!("{} files", run.files) };
+        Ok(if run.ended_ms == 0 { Poll::Pending(progress) } else { Poll::Done(run) })
+    };
+    wait::until(&format!("run {id}"), ctx.dialer.timeout, poll).await
+}
+
 async fn describe(session: &CtlSession, id: i64) -> Result<GarbageRun, CtlError> {
     let request = DescribeGarbageRunRequest { id };
     session.call(request, async |channel, req| client(channel).describe_garbage_run(req).await).await
@@ -204,6 +205,8 @@ impl Report for ListGarbageRunsResponse {
 }
 
 impl Report for GarbageRun {
+    const LIST: &'static str = "runs";
+
     fn table(&self) -> String {
         let verb = if self.dry { "would delete" } else { "deleted" };
         let deleted = format!("{} files of {} bytes", self.files, self.bytes);

@@ -35,6 +35,7 @@ mod health;
 mod help;
 mod import_job;
 mod index;
+mod json;
 mod leader;
 mod limits;
 mod load;
@@ -68,6 +69,7 @@ mod undrop;
 mod user;
 mod version;
 mod view;
+mod wait;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

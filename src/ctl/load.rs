@@ -12,17 +12,22 @@ use serde::Serialize;
 
 use super::confirm::confirm;
 use super::context::Context;
-use super::data::non_zero;
+use super::data::{non_empty, non_zero};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, or_dash, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::ReplicaArgs;
+use super::wait::{self, Poll, Progress, WaitArgs};
 use super::{option, partition};
 
 const LIST_JSON: &str = "\
 JSON: {\"loads\": [{\"collection_id\", \"database\", \"collection\", \"percent\", \"groups\", \"error\", \"replicas\",
   \"answering\": replicas that answer searches, or null before the leader's first check,
   \"idle\": released until its next search}]}";
+const START_HELP: &str = "\
+With --wait, it is done when every replica answers searches.
+
+JSON: {\"kind\": \"collection\", \"name\", \"done\": \"loading\", or \"loaded\" with --wait}";
 const PLAN_JSON: &str = "\
 JSON: {\"policy\", \"loaded\", \"notes\",
   \"channels\" and \"segments\": [{\"replica\", \"channel\", \"segment\", \"rows\", \"node\", \"reason\",
@@ -39,7 +44,7 @@ pub enum Command {
         unfinished: bool,
     },
     /// Begin to load a collection
-    #[command(after_help = DONE_JSON)]
+    #[command(after_help = START_HELP)]
     Start {
         #[command(flatten)]
         target: CollectionArg,
@@ -51,6 +56,8 @@ pub enum Command {
         /// Only these fields
         #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = option::trim)]
         field: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Release a collection; its searches fail from then on
     #[command(after_help = DONE_JSON)]
@@ -106,7 +113,13 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     let policy_name = |policy: Option<SegmentPolicy>| policy.map_or("", SegmentPolicy::name).to_owned();
     match command {
         Command::List { unfinished } => list(ctx, unfinished).await,
-        Command::Start { target, desired, partition, field } => start(ctx, &target, desired, &partition, &field).await,
+        Command::Start { target, desired, partition, field, wait } => {
+            let id = start(ctx, &target, desired, &partition, &field).await?;
+            let Some(limit) = wait.limit() else { return target.print_done(ctx, "loading") };
+            wait::until(&format!("the load of {}", target.name()), limit, async || poll(ctx, &target, id).await)
+                .await?;
+            target.print_done(ctx, "loaded")
+        }
         Command::Release(target) => {
             confirm(ctx.yes, &format!("Release collection {}?", target.name()))?;
             let (collection_id, is_loaded) = target.resolve(ctx).await?;
@@ -143,13 +156,14 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     }
 }
 
+/// Returns the id of the collection.
 async fn start(
     ctx: &Context,
     target: &CollectionArg,
     desired: ReplicaArgs,
     partitions: &[String],
     fields: &[String],
-) -> Result<(), CtlError> {
+) -> Result<i64, CtlError> {
     let description = target.inspect(ctx).await?.description.unwrap_or_default();
     let (replica_number, resource_groups) = desired.into_parts();
     let collection_id = description.collection_id;
@@ -174,7 +188,25 @@ async fn start(
         };
         call_querycoord(ctx, request, async |api, req| api.load_partitions(req).await).await?;
     }
-    target.print_done(ctx, "loading")
+    Ok(collection_id)
+}
+
+async fn poll(ctx: &Context, target: &CollectionArg, id: i64) -> Result<Poll<()>, CtlError> {
+    let loads = call_serving(ctx, ListLoadsRequest {}, async |api, req| api.list_loads(req).await).await?.loads;
+    let Some(load) = loads.into_iter().find(|load| load.collection_id == id) else {
+        let advice = format!("see `roostctl event list --collection-id {id}`");
+        return Err(CtlError::Failed(format!("the load of {} was released or given up; {advice}", target.name())));
+    };
+    if is_served(&load) {
+        return Ok(Poll::Done(()));
+    }
+    let answering = format!("{} of {} replicas answer", load.answering.unwrap_or(0), load.replicas);
+    let detail = non_empty(load.error).unwrap_or(answering);
+    Ok(Poll::Pending(Progress { state: "loading".to_owned(), percent: Some(load.percent), detail }))
+}
+
+fn is_served(load: &Load) -> bool {
+    load.percent == 100 && (load.idle || load.answering == Some(load.replicas))
 }
 
 fn ids_of(
@@ -189,9 +221,7 @@ fn ids_of(
 
 async fn list(ctx: &Context, only_unfinished: bool) -> Result<(), CtlError> {
     let mut response = call_serving(ctx, ListLoadsRequest {}, async |api, req| api.list_loads(req).await).await?;
-    let is_finished = |load: &Load| {
-        load.percent == 100 && load.error.is_empty() && (load.idle || load.answering == Some(load.replicas))
-    };
+    let is_finished = |load: &Load| is_served(load) && load.error.is_empty();
     response.loads.retain(|load| !(only_unfinished && is_finished(load)));
     ctx.output.print(&response)
 }

@@ -11,7 +11,7 @@ use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
-use super::terminal;
+use super::{json, terminal};
 
 /// The values of `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -23,6 +23,9 @@ pub enum OutputFormat {
 
 /// A result to print. Its `Serialize` form is the stable interface for programs: fields are added, never renamed.
 pub trait Report: Serialize {
+    /// The key under which lists have this report. `json` needs it where that key decides the type of `id`.
+    const LIST: &'static str = "";
+
     /// Returns the human-readable form.
     fn table(&self) -> String;
 }
@@ -66,19 +69,19 @@ impl Printer {
     pub fn print_line<R: Report>(&self, item: &R) -> Result<(), CtlError> {
         (self.write)(&match self.format {
             OutputFormat::Table => item.table(),
-            OutputFormat::Json => serde_json::to_string(item).map_err(render_error)?,
+            OutputFormat::Json => json::to_line(item, R::LIST).map_err(render_error)?,
         })
     }
 
     fn render<R: Report>(&self, report: &R) -> Result<String, CtlError> {
         match self.format {
             OutputFormat::Table => Ok(report.table()),
-            OutputFormat::Json => serde_json::to_string_pretty(report).map_err(render_error),
+            OutputFormat::Json => json::to_document(report, R::LIST).map_err(render_error),
         }
     }
 }
 
-fn render_error(error: serde_json::Error) -> CtlError {
+fn render_error(error: io::Error) -> CtlError {
     CtlError::Failed(format!("cannot render the answer: {error}"))
 }
 

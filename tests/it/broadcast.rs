@@ -144,8 +144,8 @@ async fn a_broadcast_reaches_every_log_through_any_node_and_so_does_ddl() {
     let rows = over["broadcasts"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["type"].as_str().unwrap()).collect();
     assert_eq!(kinds[3..], ["CreateCollection", "DropCollection"], "{over}");
-    let id = over["broadcasts"][3]["id"].to_string();
-    let details = cluster.ctl(&["-o", "json", "broadcast", "show", &id]).await.json();
+    let id = over["broadcasts"][3]["id"].as_str().unwrap();
+    let details = cluster.ctl(&["-o", "json", "broadcast", "show", id]).await.json();
     assert_eq!((&details["own"], &details["acked"]), (&true.into(), &details["channels"]), "{details}");
     assert_eq!(violations(&sim).await, [""; 0]);
 }
@@ -165,7 +165,7 @@ async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return
     let id = soon("the broadcast is pending", async || {
         let listed = cluster.ctl(&["-o", "json", "broadcast", "list"]).await.json();
         let row = listed["broadcasts"].as_array()?.iter().find(|row| row["own"] == false)?.clone();
-        Some(row["id"].to_string())
+        row["id"].as_str().map(str::to_owned)
     })
     .await;
     cluster.ctl(&["broadcast", "cancel", &id]).await.ok();

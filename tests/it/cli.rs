@@ -82,8 +82,9 @@ async fn the_log_and_the_oracle_are_readable() {
     let from_api = cluster.client(2).timestamp().await.unwrap();
     let now = json(&cluster, &["tso", "now"]).await;
     assert_keys(&now, &["timestamp", "physical_ms", "logical", "utc"]);
-    assert!(now["timestamp"].as_u64().unwrap() > from_api);
-    let decoded = ctl::run(&[], &["-o", "json", "tso", "decode", &now["timestamp"].to_string()]).await.json();
+    let timestamp = now["timestamp"].as_str().unwrap();
+    assert!(timestamp.parse::<u64>().unwrap() > from_api);
+    let decoded = ctl::run(&[], &["-o", "json", "tso", "decode", timestamp]).await.json();
     assert_eq!(decoded, now, "decoding needs no cluster");
 
     cluster.client(1).create("readable").await.unwrap();

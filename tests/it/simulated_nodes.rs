@@ -64,7 +64,8 @@ async fn quotas(cluster: &Cluster) -> Option<Value> {
 /// Returns the factor by which the quotas scale a collection's rate limit.
 async fn factor(cluster: &Cluster, collection_id: i64) -> Option<f64> {
     let described = quotas(cluster).await?;
-    let line = described["factors"].as_array()?.iter().find(|line| line["collection_id"] == collection_id);
+    let id = collection_id.to_string();
+    let line = described["factors"].as_array()?.iter().find(|line| line["collection_id"] == id);
     Some(line.map_or(1.0, |line| line["factor"].as_f64().unwrap()))
 }
 

@@ -59,7 +59,7 @@ def test_etcd_keys(released):
 def test_roostctl(released):
     cluster, expected = released
     for what in LISTS:
-        assert json.loads(cluster.command("ctl", "-o", "json", what, "list")) == expected[f"roostctl {what} list"]
+        assert printed(cluster, f"{what} list") == expected[f"roostctl {what} list"]
 
 
 def test_tables_agree(released):
@@ -79,7 +79,7 @@ def test_segments_groups_and_limits(released):
         assert client.get_collection_stats(name)["row_count"] == expected[f"rows of {name}"]
         assert segments(cluster.uri(2), name) == expected[f"segments of {name}"]
     for what, command in [("grants of role2", "grant list --role role2"), ("limit of user1", "user limit user1")]:
-        assert json.loads(cluster.command("ctl", "-o", "json", *command.split())) == expected[what]
+        assert printed(cluster, command) == expected[what]
 
 
 def test_returned_collection_snapshot_operator_and_setting(released):
@@ -89,9 +89,18 @@ def test_returned_collection_snapshot_operator_and_setting(released):
         pytest.skip("not in this version")
     assert cluster.client(3).get_collection_stats("newer")["row_count"] == expected["rows of newer"]
     for what, command in [("snapshots", "collection-snapshot list"), ("operators", "operator list")]:
-        assert json.loads(cluster.command("ctl", "-o", "json", *command.split())) == expected[what]
+        assert printed(cluster, command) == expected[what]
     shown = json.loads(cluster.command("ctl", "-o", "json", "config", "show", "query.load_timeout_ms"))
     assert [setting["origin"] for setting in shown["settings"]] == ["cluster"]
+
+
+def printed(cluster: LocalCluster, command: str) -> Any:
+    """The JSON of a command, with ids and timestamps as the numbers that releases up to 0.5.0 printed."""
+
+    def with_numbers(row: dict[str, Any]) -> dict[str, Any]:
+        return row | {key: int(row[key]) for key in ("id", "collection_id", "created_timestamp") if key in row}
+
+    return json.loads(cluster.command("ctl", "-o", "json", *command.split()), object_hook=with_numbers)
 
 
 def is_database(value: Any) -> bool:

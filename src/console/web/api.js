@@ -28,7 +28,7 @@ async function call(name, body, waitMs) {
   let response, answer;
   try {
     response = await fetch(`api/${name}`, { method: "POST", headers, body: JSON.stringify(body), signal });
-    answer = parse(await response.text());
+    answer = await response.json();
   } catch {
     throw new Refusal(0, "this node does not answer");
   }
@@ -38,12 +38,6 @@ async function call(name, body, waitMs) {
   if (response.status === 401 && token === localStorage.getItem(TOKEN)) logOut();
   if (!response.ok) throw new Refusal(response.status, answer.error);
   return answer;
-}
-
-/** Milvus' ids have more digits than JavaScript's numbers, so they are kept as text. @param {string} json */
-function parse(json) {
-  const tokens = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-  return JSON.parse(json.replace(tokens, (token) => (/^-?\d{16,}$/.test(token) ? `"${token}"` : token)));
 }
 
 /** @returns {Promise<Visitor>} */

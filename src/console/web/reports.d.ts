@@ -1,6 +1,6 @@
 // What the console's API returns. `roostctl VERB --help` documents each report; these are the fields that pages use.
 
-/** Large ids are texts. */
+/** The ids of worker nodes are numbers, and Milvus' other ids are texts. */
 type Id = number | string;
 type Role = "viewer" | "operator" | "admin";
 type State = "Healthy" | "Degraded" | "Unhealthy";

@@ -145,7 +145,8 @@ async fn assert_recorded(cluster: &Cluster) {
     for database in ["default", "shop"] {
         for (name, collection) in expected[database]["collections"].as_object().unwrap() {
             let found = run(cluster, &format!("collection describe {name} --db {database}")).await.json();
-            assert_eq!(found["id"], collection["describe"]["collection_id"], "{found}");
+            let id = collection["describe"]["collection_id"].to_string();
+            assert_eq!(found["id"], id, "{found}");
         }
     }
     run(cluster, "user describe alice").await.ok();

@@ -32,7 +32,7 @@ impl TestEnv {
         vec![
             ("books", NAME.to_owned()),
             ("title", index.as_str().unwrap().to_owned()),
-            ("461", segment.to_string()),
+            ("461", segment.as_str().unwrap().to_owned()),
             ("12", revision.to_string()),
             ("7", items(&plan["segments"])[0]["node"].to_string()),
             ("8", streaming.server_id.to_string()),

@@ -90,7 +90,7 @@ async fn wals_open_and_are_saved_with_changes_that_the_backup_has_not_sent_or_do
     });
     soon("one creation waits for the other", async || {
         let listed = env.ctl("broadcast list").await;
-        listed["broadcasts"].as_array()?.iter().any(|task| task["waits_for"].is_i64()).then_some(())
+        listed["broadcasts"].as_array()?.iter().any(|task| task["waits_for"].is_string()).then_some(())
     })
     .await;
     env.ctl("config set backup.flush_timeout_ms=100").await;

@@ -121,8 +121,8 @@ async fn operators_list_and_cancel_tasks() {
     // Slow the nodes down so that an attempt lasts long enough to be listed.
     slow_down(&env, 400).await;
     eventually("a running task is cancelled", TIMEOUT, async || {
-        let id = env.ctl("task list --state running").await["tasks"][0]["id"].as_i64()?;
-        let output = env.cluster.ctl(&["-y", "task", "cancel", &id.to_string()]).await;
+        let id = env.ctl("task list --state running").await["tasks"][0]["id"].as_str()?.to_owned();
+        let output = env.cluster.ctl(&["-y", "task", "cancel", &id]).await;
         output.stdout.contains("cancelled").then_some(())
     })
     .await;

@@ -111,7 +111,7 @@ async fn a_dropped_collection_returns_with_its_rows_and_indexes() {
 
     let dropped = env.list_dropped().await;
     let [entry] = &dropped[..] else { panic!("{dropped:?}") };
-    assert_eq!((&entry["name"], &entry["id"]), (&NAME.into(), &env.collection_id.into()));
+    assert_eq!((&entry["name"], &entry["id"]), (&NAME.into(), &env.collection_id.to_string().into()));
     let file = &built[0];
     let aside = env.cluster.home().join("aside");
     fs::copy(file, &aside).unwrap();

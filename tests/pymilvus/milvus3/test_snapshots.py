@@ -176,7 +176,7 @@ def test_a_pin_keeps_its_snapshot_until_it_ends(client, ctl, books):
     client.drop_collection(books)
     assert ctl("collection-snapshot", "show", collection, "kept")["state"] == "orphaned"
     job = ctl("collection-snapshot", "restore", collection, "kept", "--as", f"{books}_copy")["job"]
-    assert ended(client, job).state == "RestoreSnapshotCompleted"
+    assert ended(client, int(job)).state == "RestoreSnapshotCompleted"
     client.unpin_snapshot_data(lasting)
     assert ctl("collection-snapshot", "list", "--collection", collection)["snapshots"] == []
 
@@ -344,7 +344,7 @@ def test_a_moved_bundle_returns_the_rows_of_a_dropped_collection(eager, tmp_path
     (metadata,) = bundle.glob("snapshots/*/metadata/*.json")
 
     def restore(name: str) -> Any:
-        return ended(client, ctl("collection-snapshot", "restore-bundle", str(metadata), "--as", name)["job"])
+        return ended(client, int(ctl("collection-snapshot", "restore-bundle", str(metadata), "--as", name)["job"]))
 
     assert restore("far").state == "RestoreSnapshotCompleted"
     ctl("gc", "run", "--wait")

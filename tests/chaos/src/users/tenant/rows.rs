@@ -334,7 +334,7 @@ impl Tenant {
         let roostctl = self.user.site.roostctl();
         let line = format!("import-job list --state uncommitted --db {} --collection {}", self.db(), collection.name());
         for job in items(&roostctl.run(&line).await?["jobs"]) {
-            roostctl.run(&format!("import-job abort {}", job["id"])).await?;
+            roostctl.run(&format!("import-job abort {}", job["id"].as_str().unwrap_or_default())).await?;
         }
         Ok(())
     }
