@@ -7,76 +7,11 @@ use std::collections::BTreeMap;
 
 use roost_config::value;
 use roost_state_machine::pb::common::KeyValuePair;
-use roost_state_machine::state::IDLE_TIMEOUT_KEYS;
-use roost_state_machine::state::catalog::param_key::{AUTO_COMPACTION, ISOLATION, MMAP, TTL_SECONDS};
+use roost_state_machine::state::catalog::property_key::{PROPERTIES, RESERVED_PREFIXES, ValueFormat};
 
 use super::output::warn;
 
 const MIB: f64 = 1_048_576.0;
-
-/// Converts a value to the form that Milvus reads.
-type Conversion = fn(&str) -> Result<String, String>;
-
-/// Milvus' collection and database properties, grouped by the conversion that their values need.
-const KNOWN_PROPERTIES: [(Conversion, &[&str]); 5] = [
-    (to_seconds, &[TTL_SECONDS, IDLE_TIMEOUT_KEYS[0], IDLE_TIMEOUT_KEYS[1]]),
-    (
-        to_megabytes,
-        &[
-            "collection.insertRate.max.mb",
-            "collection.insertRate.min.mb",
-            "collection.deleteRate.max.mb",
-            "collection.deleteRate.min.mb",
-            "collection.bulkLoadRate.max.mb",
-            "collection.bulkLoadRate.min.mb",
-            "collection.diskProtection.diskQuota.mb",
-            "partition.diskProtection.diskQuota.mb",
-            "database.diskQuota.mb",
-        ],
-    ),
-    (
-        to_bool,
-        &[
-            AUTO_COMPACTION,
-            ISOLATION,
-            MMAP,
-            "lazyload.enabled",
-            "dynamicfield.enabled",
-            "allow_insert_auto_id",
-            "database.force.deny.writing",
-            "database.force.deny.reading",
-            "database.force.deny.ddl",
-            "database.force.deny.collectionDDL",
-            "database.force.deny.partitionDDL",
-            "database.force.deny.index",
-            "database.force.deny.flush",
-            "database.force.deny.compaction",
-        ],
-    ),
-    (
-        to_number,
-        &[
-            "collection.queryRate.max.qps",
-            "collection.queryRate.min.qps",
-            "collection.searchRate.max.vps",
-            "collection.searchRate.min.vps",
-            "collection.replica.number",
-            "database.replica.number",
-            "database.max.collections",
-        ],
-    ),
-    (
-        identity,
-        &[
-            "collection.description",
-            "collection.on.truncating",
-            "collection.resource_groups",
-            "database.resource_groups",
-        ],
-    ),
-];
-/// A key with one of these prefixes is assumed to be a Milvus property.
-const MILVUS_PREFIXES: [&str; 5] = ["collection.", "database.", "partition.", "partitionkey.", "mmap."];
 
 /// Parses `KEY=VALUE` and trims both parts. The value may be empty or contain further equals signs.
 pub fn parse(text: &str) -> Result<KeyValuePair, String> {
@@ -108,20 +43,17 @@ pub fn keys_to_delete(mut keys: Vec<String>) -> Vec<String> {
 }
 
 fn convert_value(key: &str, value: &str) -> Result<String, String> {
-    let mut known =
-        KNOWN_PROPERTIES.into_iter().flat_map(|(convert, keys)| keys.iter().map(move |name| (*name, convert)));
-    match known.find(|(name, _)| name.eq_ignore_ascii_case(key)) {
-        Some((name, _)) if name != key => Err(format!("Milvus spells this key {name}")),
-        Some((_, convert)) => convert(value),
-        None if MILVUS_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => {
-            Err("Milvus has no such property".to_owned())
+    match PROPERTIES.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)) {
+        Some((name, _)) if *name != key => Err(format!("Milvus spells this key {name}")),
+        Some((_, ValueFormat::Seconds)) => to_seconds(value),
+        Some((_, ValueFormat::Megabytes)) => to_megabytes(value),
+        Some((_, ValueFormat::Number)) => to_number(value),
+        Some((_, ValueFormat::Bool)) => to_bool(value),
+        None if RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => {
+            Err("there is no such property".to_owned())
         }
-        None => Ok(value.to_owned()),
+        Some((_, ValueFormat::Text)) | None => Ok(value.to_owned()),
     }
-}
-
-fn identity(text: &str) -> Result<String, String> {
-    Ok(text.to_owned())
 }
 
 fn to_number(text: &str) -> Result<String, String> {
@@ -142,7 +74,7 @@ fn to_seconds(text: &str) -> Result<String, String> {
 
 fn to_megabytes(text: &str) -> Result<String, String> {
     if text.parse::<f64>().is_ok() {
-        return identity(text);
+        return Ok(text.to_owned());
     }
     let bytes = value::parse_bytes(text).map_err(|_| format!("{text} is not a size such as 512 or 2GiB"))?;
     Ok((bytes as f64 / MIB).to_string())
@@ -151,7 +83,7 @@ fn to_megabytes(text: &str) -> Result<String, String> {
 /// Converts a boolean such as `yes` to a spelling that Milvus accepts.
 pub fn to_bool(text: &str) -> Result<String, String> {
     if roost_state_machine::state::parse_bool(text).is_some() {
-        return identity(text);
+        return Ok(text.to_owned());
     }
     value::parse_bool(text).map(|is_on| is_on.to_string()).map_err(|_| format!("{text} is not true or false"))
 }
@@ -174,6 +106,9 @@ pub fn to_line(properties: &BTreeMap<String, String>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::state::IDLE_TIMEOUT_KEYS;
+    use roost_state_machine::state::catalog::param_key::{MMAP, TTL_SECONDS};
+
     use super::*;
 
     #[test]

@@ -312,6 +312,20 @@ fn only_tests_use_test_support() {
 }
 
 #[test]
+fn every_property_is_in_the_registry() {
+    use roost::state::catalog::property_key::{PROPERTIES, RESERVED_PREFIXES};
+    let is_key = |text: &str| {
+        let is_word = text.chars().all(|c| c.is_ascii_alphanumeric() || "._".contains(c)) && !text.ends_with('.');
+        is_word && RESERVED_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+    };
+    let is_missing = |text: &&str| is_key(text) && PROPERTIES.iter().all(|(key, _)| key != text);
+    let is_shipped = |source: &Source| source.is_product() && source.path.starts_with("src/");
+    let sources = sources();
+    let found = search(&sources, is_shipped, |_, _, line| line.split('"').find(is_missing).map(str::to_owned));
+    assert_none(found, "add the key to catalog/property_key.rs, or roostctl warns that there is no such property");
+}
+
+#[test]
 fn every_file_is_compiled() {
     let sources = sources();
     let build_scripts =

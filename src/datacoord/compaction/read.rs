@@ -10,6 +10,7 @@ use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_state_machine::pb::store::{self, TaskKind};
 use roost_state_machine::state::catalog::param_key::{AUTO_COMPACTION, INDEX_TYPE};
+use roost_state_machine::state::catalog::property_key::TRUNCATING;
 use roost_state_machine::state::catalog::vector::{is_vector, vector_fields};
 use roost_state_machine::state::data::collection_snapshot::{CompactionProtection, SnapshotView};
 use roost_state_machine::state::data::task::IndexCoverage;
@@ -20,7 +21,6 @@ use crate::backfill::Backfill;
 use crate::storage_version::{storage_version, writes_storage_v3};
 use crate::task::versions::RebuildPolicy;
 
-const TRUNCATING_PROPERTY: &str = "collection.on.truncating";
 const DISK_INDEXES: [&str; 2] = ["DISKANN", "AISAQ"];
 /// Segment states in which the binlogs are not final yet.
 const UNFLUSHED_STATES: [SegmentState; 4] =
@@ -70,7 +70,7 @@ pub(super) fn collection(
     Ok(Some(Collection {
         id,
         auto_compaction: auto_compaction_property(&row).unwrap_or(settings.automatic)
-            && !is_on(TRUNCATING_PROPERTY).unwrap_or(false),
+            && !is_on(TRUNCATING).unwrap_or(false),
         indexed: vector_fields(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
         has_backfill: !reader.to_backfill.is_empty(),
         can_queue_merges: view.rules()?.compactions_take_turns(),

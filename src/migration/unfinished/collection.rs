@@ -12,6 +12,7 @@ use roost_state_machine::pb::messages::{
 };
 use roost_state_machine::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropPartitionRequest};
 use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::state::catalog::property_key::TRUNCATING;
 
 use super::overlay::Overlay;
 use super::task::{Outcome, Task};
@@ -21,8 +22,6 @@ use crate::{MigrationReport, Result};
 
 /// The key of the consistency level, both in a new schema's properties and in an AlterCollection update mask.
 const CONSISTENCY: &str = "consistency_level";
-/// The property that Milvus sets to suspend compaction while a collection is being truncated.
-const TRUNCATING: &str = "collection.on.truncating";
 /// The only path in an AlterCollection update mask that nodes act on.
 pub(super) const MASK_SCHEMA: &str = "schema";
 

@@ -10,6 +10,7 @@ use roost_state_machine::pb::common::KeyValuePair;
 use roost_state_machine::pb::milvus::{AlterCollectionFieldRequest, AlterCollectionRequest};
 use roost_state_machine::pb::schema::CollectionSchema;
 use roost_state_machine::state::catalog::param_key::{ISOLATION, MMAP, NAMESPACE_SHARDING, REPLICATE_ID};
+use roost_state_machine::state::catalog::property_key::{DESCRIPTION, DYNAMIC_FIELD, INSERT_AUTO_ID, LAZY_LOAD};
 use roost_state_machine::state::{check_not_reserved, check_ttl};
 
 use super::{names, params, properties, times, unsupported};
@@ -17,14 +18,6 @@ use super::{names, params, properties, times, unsupported};
 pub use field::{SchemaAction, check_altered_analyzer, parse_schema_action, prepare_new_field, prepare_new_struct};
 pub use function::{check_function_change, check_function_request, prepare_function_field, retired_function_rpc_error};
 
-/// Sent as a property, but stored in the schema.
-const DESCRIPTION: &str = "collection.description";
-/// A change of the schema that is sent as a property.
-const DYNAMIC_FIELD: &str = "dynamicfield.enabled";
-/// Allowed only if the server generates the primary keys.
-const INSERT_AUTO_ID: &str = "allow_insert_auto_id";
-/// Milvus 3.0 ignores this property.
-const LAZY_LOAD: &str = "lazyload.enabled";
 const NAMESPACE_MODE: &str = "namespace.mode";
 const CIPHER_KEYS: [&str; 3] = ["cipher.enabled", "cipher.ezID", "cipher.key"];
 

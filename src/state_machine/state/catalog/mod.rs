@@ -12,6 +12,7 @@ pub mod name;
 pub mod param_key;
 pub mod partition;
 pub mod property;
+pub mod property_key;
 pub(crate) mod schema;
 pub mod system_field;
 pub(crate) mod totals;

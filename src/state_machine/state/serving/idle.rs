@@ -5,9 +5,7 @@ use std::time::Duration;
 use super::load::settings::inherited_property;
 use crate::pb::store;
 use crate::pb::store::Residency;
-
-/// The property keys, first for a collection and then for its database.
-pub const IDLE_TIMEOUT_KEYS: [&str; 2] = ["collection.idle_release.seconds", "database.idle_release.seconds"];
+pub use crate::state::catalog::property_key::IDLE_TIMEOUT_KEYS;
 
 /// Returns how long a collection stays on query nodes without a search, or `None` if it always stays.
 pub fn idle_timeout(row: &store::Collection, database: &store::Database) -> Option<Duration> {

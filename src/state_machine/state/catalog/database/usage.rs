@@ -7,12 +7,10 @@ use roost_machine::kv::Txn;
 
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::catalog::property_key::MAX_COLLECTIONS;
 use crate::state::engine::limits::{DdlLimits, MAX_DATABASE_ALIASES, test_scaled};
 use crate::state::engine::tables::DATABASE_USAGE;
 use crate::state::{ApplyError, CommandContext};
-
-/// Overrides the maximum number of collections in one database.
-const MAX_COLLECTIONS_PROPERTY: &str = "database.max.collections";
 
 /// Increments the database's collection count. Fails if the limit is reached.
 pub(crate) fn add_collection(
@@ -75,13 +73,13 @@ pub(crate) fn remove_alias(txn: &mut Txn<'_>, database_id: i64) -> io::Result<()
 /// Returns the maximum number of collections in the database: its own property, which may be any number, or else the
 /// cluster's limit.
 pub fn max_collections(row: &store::Database, limits: &DdlLimits) -> Result<i128, Rejection> {
-    let is_empty = row.properties.iter().any(|prop| prop.key == MAX_COLLECTIONS_PROPERTY && prop.value.is_empty());
+    let is_empty = row.properties.iter().any(|prop| prop.key == MAX_COLLECTIONS && prop.value.is_empty());
     let prop = if is_empty { None } else { parse_limit::<i128>(row)? };
     Ok(prop.unwrap_or(i128::from(limits.max_collections_per_database)))
 }
 
 fn parse_limit<N: FromStr>(row: &store::Database) -> Result<Option<N>, Rejection> {
-    let Some(prop) = row.properties.iter().find(|property| property.key == MAX_COLLECTIONS_PROPERTY) else {
+    let Some(prop) = row.properties.iter().find(|property| property.key == MAX_COLLECTIONS) else {
         return Ok(None);
     };
     prop.value.parse::<N>().map(Some).map_err(|_| Rejection::Internal {

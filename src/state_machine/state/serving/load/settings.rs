@@ -8,6 +8,7 @@ use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
 use crate::state::catalog::property::{Properties, parse_bool};
+use crate::state::catalog::property_key::{GROUP_KEYS, REPLICA_KEYS};
 use crate::state::catalog::system_field::FIRST_USER_ID;
 use crate::state::engine::clock::LOGICAL_BITS;
 use crate::state::engine::limits::MAX_NAME_BYTES;
@@ -16,9 +17,6 @@ use crate::state::serving::group;
 use crate::state::serving::placement::{DEFAULT_GROUP, GroupMap};
 use crate::state::{Apply, ApplyError, CommandContext};
 
-/// The property keys, first for a collection and then for its database.
-const REPLICA_KEYS: [&str; 2] = ["collection.replica.number", "database.replica.number"];
-const GROUP_KEYS: [&str; 2] = ["collection.resource_groups", "database.resource_groups"];
 const PRELOAD: &str = "preload";
 /// The type parameter that excludes a field from loads unless it is requested explicitly.
 pub const SKIP_LOAD: &str = "field.skipLoad";
