@@ -79,10 +79,15 @@ pub fn to_response<T>(
 ) -> Result<Response<T>, Status> {
     match result {
         Ok(reply) => Ok(Response::new(reply)),
-        Err(CallError::Rejected(rejection)) => Ok(retry::mark_rejected(error_reply(rejection.to_status()))),
+        Err(CallError::Rejected(rejection)) => {
+            let mut response = retry::mark_rejected(error_reply(rejection.to_status()));
+            rejection.cause().write(response.metadata_mut());
+            Ok(response)
+        }
         Err(CallError::Committed(rejection)) => {
             let mut response = Response::new(error_reply(rejection.to_status()));
             retry::mark_unfinished(response.metadata_mut(), &rejection);
+            rejection.cause().write(response.metadata_mut());
             Ok(response)
         }
         Err(CallError::Retry(error)) => Err(retry::to_status(&error)),

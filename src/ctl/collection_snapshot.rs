@@ -218,7 +218,7 @@ async fn remove(ctx: &Context, snapshot: SnapshotArgs) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("Drop snapshot {name} of collection {collection}?"))?;
     let rpc = |mut client: Client, request| async move { client.drop_collection_snapshot(request).await };
     if !call(ctx, Route::Leader, SnapshotName::from(snapshot), rpc).await?.changed {
-        return Err(CtlError::Failed(format!("collection {collection} has no snapshot {name}")));
+        return Err(CtlError::not_found(format!("collection {collection} has no snapshot {name}")));
     }
     ctx.output.print(&DoneReport { kind: "snapshot", name: &name, done: "dropped" })
 }
@@ -227,7 +227,7 @@ async fn unpin(ctx: &Context, id: i64) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("End pin {id}? A snapshot whose collection is dropped is removed with its last pin."))?;
     let rpc = |mut client: Client, request| async move { client.unpin_collection_snapshot(request).await };
     if !call(ctx, Route::Leader, UnpinCollectionSnapshotRequest { pin_id: id }, rpc).await?.changed {
-        return Err(CtlError::Failed(format!("no client has a pin {id}")));
+        return Err(CtlError::not_found(format!("no client has a pin {id}")));
     }
     ctx.output.print(&DoneReport { kind: "pin", name: &id.to_string(), done: "ended" })
 }

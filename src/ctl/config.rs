@@ -115,7 +115,7 @@ pub async fn fetch_settings(session: &CtlSession, all_members: bool) -> Result<S
 pub async fn get_value(ctx: &Context, key: &str) -> Result<String, CtlError> {
     let mut settings = fetch_from_any_node(ctx, false).await?.nodes.into_iter().flat_map(|node| node.settings);
     let setting = settings.find(|setting| setting.key == key);
-    setting.map(|setting| setting.value).ok_or_else(|| CtlError::Failed(format!("the node has no setting {key}")))
+    setting.map(|setting| setting.value).ok_or_else(|| CtlError::not_found(format!("the node has no setting {key}")))
 }
 
 async fn show(ctx: &Context, pattern: Option<&str>, changed: bool, node: Option<u64>) -> Result<(), CtlError> {
@@ -129,7 +129,7 @@ async fn show(ctx: &Context, pattern: Option<&str>, changed: bool, node: Option<
     if let Some(pattern) = pattern {
         member.settings.retain(|setting| key_matches(pattern, &setting.key));
         if member.settings.is_empty() {
-            return Err(CtlError::Failed(format!("no setting matches {}", one_line(pattern))));
+            return Err(CtlError::not_found(format!("no setting matches {}", one_line(pattern))));
         }
     }
     member.settings.retain(|setting| !changed || is_changed(setting));

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::confirm::confirm;
 use super::context::Context;
+use super::creation::{self, RepeatArg};
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
 use super::property;
@@ -27,13 +28,15 @@ pub enum Command {
     /// Show one database with its properties
     #[command(after_help = DESCRIBE_JSON)]
     Describe { name: String },
-    /// Create a database; fails if the name exists
+    /// Create a database
     #[command(after_help = DONE_JSON)]
     Create {
         name: String,
         /// An initial property; repeat the option for more
         #[arg(long = "property", value_name = "KEY=VALUE", value_parser = property::parse)]
         properties: Vec<KeyValuePair>,
+        #[command(flatten)]
+        repeat: RepeatArg,
     },
     /// Set or delete properties of a database
     #[command(after_help = DONE_JSON, group = ArgGroup::new("change").required(true))]
@@ -54,8 +57,10 @@ pub enum Command {
 pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List => list(ctx).await,
-        Command::Describe { name } => describe(ctx, name).await,
-        Command::Create { name, properties } => create(ctx, &name, property::normalize(properties)).await,
+        Command::Describe { name } => ctx.output.print(&describe(ctx, name).await?),
+        Command::Create { name, properties, repeat } => {
+            create(ctx, &name, property::normalize(properties), &repeat).await
+        }
         Command::Alter { name, set, unset } => {
             alter(ctx, &name, property::normalize(set), property::keys_to_delete(unset)).await
         }
@@ -77,11 +82,11 @@ async fn list(ctx: &Context) -> Result<(), CtlError> {
     ctx.output.print(&Databases { databases })
 }
 
-async fn describe(ctx: &Context, name: String) -> Result<(), CtlError> {
+async fn describe(ctx: &Context, name: String) -> Result<Database, CtlError> {
     let session = ctx.dialer.any_node().await?;
     let request = DescribeDatabaseRequest { db_name: name, ..Default::default() };
     let response = session.call_root(request, async |mut client, req| client.describe_database(req).await).await?;
-    ctx.output.print(&Database {
+    Ok(Database {
         name: response.db_name,
         id: response.db_id,
         created_timestamp: response.created_timestamp,
@@ -89,11 +94,18 @@ async fn describe(ctx: &Context, name: String) -> Result<(), CtlError> {
     })
 }
 
-async fn create(ctx: &Context, name: &str, properties: Vec<KeyValuePair>) -> Result<(), CtlError> {
+async fn create(ctx: &Context, name: &str, properties: Vec<KeyValuePair>, repeat: &RepeatArg) -> Result<(), CtlError> {
+    let wanted = property::to_map(properties.clone());
     let session = ctx.dialer.with_leader().await?;
     let request = CreateDatabaseRequest { db_name: name.to_owned(), properties, ..Default::default() };
-    session.call_root(request, async |mut client, req| client.create_database(req).await).await?;
-    print_done(ctx, name, "created")
+    let created = session.call_root(request, async |mut client, req| client.create_database(req).await).await;
+    let created = creation::name_limit(ctx, "limits.max_databases", created).await;
+    let find_difference = async || {
+        let found = describe(ctx, name.to_owned()).await?.properties;
+        let differing = wanted.iter().find(|(key, value)| found.get(*key) != Some(*value));
+        Ok(differing.map(|(key, _)| format!("another value of {key}, which `roostctl db alter` sets")))
+    };
+    print_done(ctx, name, repeat.outcome(created, find_difference).await?)
 }
 
 async fn alter(ctx: &Context, name: &str, set: Vec<KeyValuePair>, unset: Vec<String>) -> Result<(), CtlError> {

@@ -189,24 +189,17 @@ impl CommandLine {
     }
 
     fn parse_subcommand<T: Subcommand>(&self) -> Result<T, CtlError> {
-        T::from_arg_matches(&self.matches(T::augment_subcommands)?).map_err(usage_error)
+        T::from_arg_matches(&self.matches(T::augment_subcommands)?).map_err(CtlError::from_clap)
     }
 
     /// Parses the arguments of a command that has no subcommands.
     fn parse_args<T: Args>(&self) -> Result<T, CtlError> {
-        T::from_arg_matches(&self.matches(T::augment_args)?).map_err(usage_error)
+        T::from_arg_matches(&self.matches(T::augment_args)?).map_err(CtlError::from_clap)
     }
 
     fn matches(&self, define: fn(clap::Command) -> clap::Command) -> Result<clap::ArgMatches, CtlError> {
-        define(clap::Command::new("roostctl")).try_get_matches_from(self.to_argv()).map_err(usage_error)
+        define(clap::Command::new("roostctl")).try_get_matches_from(self.to_argv()).map_err(CtlError::from_clap)
     }
-}
-
-/// Keeps clap's error message and drops the usage text that follows it.
-fn usage_error(error: clap::Error) -> CtlError {
-    let text = error.to_string();
-    let message = text.split("\n\n").next().unwrap_or_default();
-    CtlError::Usage(one_line(message.trim_start_matches("error: ")))
 }
 
 #[cfg(test)]

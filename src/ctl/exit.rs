@@ -1,11 +1,11 @@
-//! The CLI's error type, with an exit code for each kind of error. Exit codes are a stable interface for scripts.
+//! The CLI's error type, with an exit code and a code for each kind of error. Both are stable interfaces for scripts.
 
 use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
-use roost_state_machine::error::UNFINISHED_SUFFIX;
 use roost_state_machine::error::code::UNAVAILABLE;
+use roost_state_machine::error::{Cause, UNFINISHED_SUFFIX};
 use roost_state_machine::pb::common;
 use tonic::{Code, Status};
 
@@ -26,12 +26,16 @@ Exit codes:
   5  not confirmed: destructive commands ask on a terminal and need --yes elsewhere
   6  the cluster is not healthy (problems, health, cluster health, doctor)
 
-Data goes to stdout, everything else to stderr.";
+Data goes to stdout, everything else to stderr. With JSON output, each line of stderr is an object,
+and that of an error is {\"error\": {\"code\", \"message\", \"exit_code\"}}.";
 
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
     #[error("{0}")]
     Failed(String),
+    /// A failure whose cause is known.
+    #[error("{1}")]
+    Rejected(Cause, String),
     #[error("{0}")]
     Usage(String),
     #[error("no node could be reached: {0}")]
@@ -54,7 +58,7 @@ impl CtlError {
     pub fn exit_code(&self) -> u8 {
         match self {
             CtlError::StdoutClosed => 0,
-            CtlError::Failed(_) | CtlError::TimedOut(_) => 1,
+            CtlError::Failed(_) | CtlError::Rejected(..) | CtlError::TimedOut(_) => 1,
             CtlError::Usage(_) => 2,
             CtlError::Unreachable(_) => 3,
             CtlError::NoLeader(_) => 4,
@@ -63,13 +67,51 @@ impl CtlError {
         }
     }
 
+    /// Returns the `code` of the error's JSON.
+    pub fn code(&self) -> &'static str {
+        match self {
+            CtlError::Failed(_) | CtlError::StdoutClosed => Cause::Other.name(),
+            CtlError::Rejected(cause, _) => cause.name(),
+            CtlError::Usage(_) => "usage",
+            CtlError::Unreachable(_) => "unreachable",
+            CtlError::NoLeader(_) => "no_leader",
+            CtlError::NotConfirmed(_) => "not_confirmed",
+            CtlError::Unhealthy(_) => "unhealthy",
+            CtlError::TimedOut(_) => "timed_out",
+        }
+    }
+
+    pub fn has_cause(&self, wanted: Cause) -> bool {
+        matches!(self, CtlError::Rejected(cause, _) if *cause == wanted)
+    }
+
+    pub fn not_found(text: String) -> Self {
+        CtlError::Rejected(Cause::NotFound, one_line(&text))
+    }
+
+    /// Returns a failure with another text and the same cause.
+    pub fn reword(self, change: impl FnOnce(String) -> String) -> Self {
+        match self {
+            CtlError::Rejected(cause, text) => CtlError::Rejected(cause, change(text)),
+            other => CtlError::Failed(change(other.to_string())),
+        }
+    }
+
+    /// Keeps clap's error message and drops the usage text that follows it.
+    pub fn from_clap(error: clap::Error) -> Self {
+        let text = error.to_string();
+        let message = text.split("\n\n").next().unwrap_or_default();
+        CtlError::Usage(one_line(message.trim_start_matches("error: ")))
+    }
+
     pub fn is_silent(&self) -> bool {
         matches!(self, CtlError::StdoutClosed)
     }
 
     /// Returns whether a read that has failed in this way may succeed later.
     pub fn is_transient(&self) -> bool {
-        matches!(self, CtlError::Unreachable(_) | CtlError::NoLeader(_))
+        let is_unanswered = self.has_cause(Cause::Unavailable) || self.has_cause(Cause::OutcomeUnknown);
+        is_unanswered || matches!(self, CtlError::Unreachable(_) | CtlError::NoLeader(_))
     }
 
     /// Converts a gRPC error from `node`.
@@ -78,7 +120,7 @@ impl CtlError {
         if is_no_leader(status) {
             return CtlError::NoLeader(format!("{node}: {text}"));
         }
-        CtlError::Failed(match status.code() {
+        let message = match status.code() {
             _ if is_transport(status) => {
                 format!(
                     "{node}: connection lost ({}); the outcome is unknown, check it before repeating the command",
@@ -96,26 +138,37 @@ impl CtlError {
             }
             _ if text.is_empty() => format!("{node}: {}", status.code()),
             _ => format!("{node}: {text}"),
-        })
+        };
+        CtlError::Rejected(cause_of(status), message)
     }
 
     /// Converts a Milvus status. Many causes share the code `UNAVAILABLE`, so only the reason can blame the leader.
-    pub fn from_milvus(node: &str, status: &common::Status) -> Self {
+    pub fn from_milvus(node: &str, status: &common::Status, cause: Cause) -> Self {
         let text = format!("{node}: {}", one_line(&status.reason));
         let has_no_leader = status.code == UNAVAILABLE
             && status.reason.contains(NO_LEADER)
             && !status.reason.ends_with(UNFINISHED_SUFFIX);
-        if has_no_leader { CtlError::NoLeader(text) } else { CtlError::Failed(text) }
+        if has_no_leader { CtlError::NoLeader(text) } else { CtlError::Rejected(cause, text) }
     }
 
     pub fn timed_out(node: &str, waited: Duration) -> Self {
         let waited_s = waited.as_secs_f64();
-        CtlError::Failed(format!("{node}: no answer within {waited_s:.1} s; the outcome is unknown"))
+        let text = format!("{node}: no answer within {waited_s:.1} s; the outcome is unknown");
+        CtlError::Rejected(Cause::OutcomeUnknown, text)
     }
 
     /// Returns the error for a local I/O failure of `what`.
     pub fn io(what: impl std::fmt::Display, error: &io::Error) -> Self {
         CtlError::Failed(format!("{what}: {}", one_line(&error.to_string())))
+    }
+}
+
+fn cause_of(status: &Status) -> Cause {
+    match reason(status) {
+        _ if is_transport(status) => Cause::OutcomeUnknown,
+        Some("busy") => Cause::Unavailable,
+        Some("initialized") => Cause::AlreadyExists,
+        _ => Cause::read(status.metadata()).unwrap_or_else(|| Cause::of_code(status.code())),
     }
 }
 
@@ -186,6 +239,16 @@ mod tests {
     }
 
     #[test]
+    fn the_manual_has_every_code() {
+        let manual = include_str!("../../docs/reference/commands.md");
+        let own = [CtlError::Usage, CtlError::Unreachable, CtlError::NoLeader, CtlError::NotConfirmed];
+        let own = own.into_iter().chain([CtlError::Unhealthy, CtlError::TimedOut]).map(|new| new(String::new()).code());
+        for code in own.chain(Cause::ALL.map(Cause::name)) {
+            assert!(manual.contains(&format!("\n| `{code}` |")), "{code}");
+        }
+    }
+
+    #[test]
     fn no_leader_is_recognized_by_its_reason_and_not_by_its_code() {
         let mut status = Status::unavailable("election in progress");
         assert_eq!(CtlError::from_status("n", &status).exit_code(), 1);
@@ -198,7 +261,7 @@ mod tests {
     fn milvus_errors_are_failures_unless_there_is_no_leader() {
         let convert = |code, reason: &str| {
             let status = common::Status { code, reason: reason.into(), ..common::Status::default() };
-            let failure = CtlError::from_milvus("n:1", &status);
+            let failure = CtlError::from_milvus("n:1", &status, Cause::Other);
             (failure.exit_code(), failure.to_string())
         };
         assert_eq!(convert(800, "database not\nfound"), (1, "n:1: database not found".to_owned()));

@@ -51,7 +51,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let session = ctx.dialer.with_leader().await?;
             let request = RemoveResourceRequest { name: name.clone() };
             if !session.call(request, async |channel, req| client(channel).remove_resource(req).await).await?.changed {
-                return Err(CtlError::Failed(format!("there is no file resource {}", one_line(&name))));
+                return Err(CtlError::not_found(format!("there is no file resource {}", one_line(&name))));
             }
             ctx.output.print(&DoneReport { kind: KIND, name: &name, done: "removed" })
         }

@@ -9,6 +9,7 @@ use roost_cluster::client::data::{
     PauseGarbageCollectionRequest, ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest,
     StartGarbageRunRequest,
 };
+use roost_state_machine::state::catalog::name::QualifiedName;
 
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
@@ -28,6 +29,7 @@ JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_
   \"foreign_written_ms\": or null, \"foreign_examples\": [file], \"odd_keys\", \"odd_examples\": [key]}]}";
 const RUN_JSON: &str = "JSON: one of the runs of `gc list`";
 const DONE_JSON: &str = "JSON: {\"kind\": \"garbage collection\", \"name\", \"done\"}";
+const ALL: &str = "all collections";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -85,8 +87,12 @@ pub struct PauseScope {
 }
 
 impl PauseScope {
-    fn name(&self) -> String {
-        self.collection.clone().unwrap_or_else(|| "all collections".to_owned())
+    /// Returns the name for programs, and that for people.
+    fn names(&self) -> [String; 2] {
+        match &self.collection {
+            Some(name) => [name.clone(), QualifiedName::new(&self.scope.db, name).to_string()],
+            None => [ALL; 2].map(str::to_owned),
+        }
     }
 }
 
@@ -115,7 +121,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&run)
         }
         Command::Pause { scope, length } => {
-            let name = scope.name();
+            let names = scope.names();
             let seconds = length.as_secs();
             let PauseScope { collection, scope, ticket } = scope;
             scope.warn_if_unused(collection.as_deref());
@@ -124,10 +130,10 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let request = PauseGarbageCollectionRequest { db_name, collection, ticket, seconds };
             let session = ctx.dialer.with_leader().await?;
             session.call(request, async |channel, req| client(channel).pause_garbage_collection(req).await).await?;
-            print_done(ctx, &name, "paused")
+            print_done(ctx, names, "paused")
         }
         Command::Resume { scope } => {
-            let name = scope.name();
+            let names = scope.names();
             let PauseScope { collection, scope, ticket } = scope;
             scope.warn_if_unused(collection.as_deref());
             let db_name = scope.db;
@@ -135,7 +141,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let request = ResumeGarbageCollectionRequest { db_name, collection, ticket };
             let session = ctx.dialer.with_leader().await?;
             session.call(request, async |channel, req| client(channel).resume_garbage_collection(req).await).await?;
-            print_done(ctx, &name, "resumed")
+            print_done(ctx, names, "resumed")
         }
         Command::Release { adopt } => release(ctx, adopt).await,
     }
@@ -153,12 +159,12 @@ async fn release(ctx: &Context, adopt: bool) -> Result<(), CtlError> {
         }
     });
     rpc.await?;
-    print_done(ctx, "all collections", "released")
+    print_done(ctx, [ALL; 2].map(str::to_owned), "released")
 }
 
-fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
-    let message = format!("garbage collection is {done} for {name}");
-    ctx.output.print(&DoneReport { kind: "garbage collection", name, done }.with_text(message))
+fn print_done(ctx: &Context, [name, shown]: [String; 2], done: &'static str) -> Result<(), CtlError> {
+    let message = format!("garbage collection is {done} for {shown}");
+    ctx.output.print(&DoneReport { kind: "garbage collection", name: &name, done }.with_text(message))
 }
 
 async fn wait_for_run(ctx: &Context, id: i64) -> Result<GarbageRun, CtlError> {

@@ -1,19 +1,26 @@
-//! `roostctl import-job list|show|commit|abort`: manages bulk import jobs.
+//! `roostctl import-job list|show|start|wait|commit|abort`: manages bulk import jobs.
+
+mod start;
+
+use std::time::Duration;
 
 use clap::Subcommand;
 use roost_cluster::client::data::{
     AbortImportJobRequest, CommitImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile,
     ImportJob, ListImportJobsResponse,
 };
+use roost_state_machine::error::Cause;
 use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::connect::parse_timeout;
 use super::context::Context;
 use super::data::{ListArgs, call_data, client, format_time, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::{CtlError, one_line};
 use super::option;
 use super::output::{DoneReport, Report, format_pairs, table};
+use super::wait::{self, Poll, Progress};
 
 const STATES: &[&str] =
     &["announced", "scanning", "writing", "building", "uncommitted", "committing", "loading", "completed", "failed"];
@@ -43,6 +50,17 @@ pub enum Command {
     /// Show one bulk import with its files
     #[command(after_help = SHOW_JSON)]
     Show { id: i64 },
+    /// Begin to import files of the object store into a collection
+    #[command(after_help = start::HELP)]
+    Start(start::StartImportArgs),
+    /// Wait until a bulk import is completed or awaits its commit; fails if the import does
+    #[command(after_help = SHOW_JSON)]
+    Wait {
+        id: i64,
+        /// The longest wait; the work goes on after it
+        #[arg(long, value_name = "TIME", default_value = wait::TIMEOUT_DEFAULT, value_parser = parse_timeout)]
+        wait_timeout: Duration,
+    },
     /// Commit a bulk import with auto_commit=false, which makes its rows visible
     #[command(after_help = DONE_JSON)]
     Commit { id: i64 },
@@ -58,11 +76,15 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let rpc = call_data(ctx, request, async |mut data, req| data.list_import_jobs(req).await);
             ctx.output.print(&rpc.await?)
         }
-        Command::Show { id } => {
-            let request = DescribeImportJobRequest { id };
-            let rpc = call_data(ctx, request, async |mut data, req| data.describe_import_job(req).await);
-            ctx.output.print(&JobDetails::from(rpc.await?))
+        Command::Show { id } => ctx.output.print(&describe(ctx, id).await?),
+        Command::Start(args) => {
+            let started = start::start(ctx, &args).await?;
+            match args.wait.limit() {
+                Some(limit) => wait_for(ctx, started.id, limit).await,
+                None => ctx.output.print(&started),
+            }
         }
+        Command::Wait { id, wait_timeout } => wait_for(ctx, id, wait_timeout).await,
         Command::Commit { id } => {
             let session = ctx.dialer.with_leader().await?;
             let request = CommitImportJobRequest { id };
@@ -74,13 +96,34 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let session = ctx.dialer.with_leader().await?;
             let request = AbortImportJobRequest { id };
             if !session.call(request, async |channel, req| client(channel).abort_import_job(req).await).await?.changed {
-                return Err(CtlError::Failed(format!(
-                    "import {id} was not aborted, because it has ended or is committed"
-                )));
+                let text = format!("import {id} was not aborted, because it has ended or is committed");
+                return Err(CtlError::Rejected(Cause::FailedPrecondition, text));
             }
             ctx.output.print(&DoneReport { kind: "import", name: &id.to_string(), done: "aborted" })
         }
     }
+}
+
+async fn describe(ctx: &Context, id: i64) -> Result<JobDetails, CtlError> {
+    let request = DescribeImportJobRequest { id };
+    call_data(ctx, request, async |mut data, req| data.describe_import_job(req).await).await.map(JobDetails::from)
+}
+
+async fn wait_for(ctx: &Context, id: i64, limit: Duration) -> Result<(), CtlError> {
+    let poll = async || {
+        let details = describe(ctx, id).await?;
+        let job = &details.job;
+        match job.state.as_str() {
+            "completed" | "uncommitted" => Ok(Poll::Done(details)),
+            "failed" => Err(CtlError::Failed(format!("import {id} has failed: {}", one_line(&job.reason)))),
+            state => {
+                let reason = if job.reason.is_empty() { String::new() } else { format!("; {}", job.reason) };
+                let detail = format!("{} of {} rows{reason}", details.imported_rows, details.rows);
+                Ok(Poll::Pending(Progress { state: state.to_owned(), percent: Some(details.percent), detail }))
+            }
+        }
+    };
+    ctx.output.print(&wait::until(&format!("import {id}"), limit, poll).await?)
 }
 
 impl Report for ListImportJobsResponse {

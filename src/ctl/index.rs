@@ -1,4 +1,6 @@
-//! `roostctl index list|show|explain`: shows indexes and their build progress.
+//! `roostctl index list|show|explain|create`: creates indexes, and shows their build progress.
+
+mod create;
 
 use std::collections::BTreeMap;
 
@@ -48,6 +50,9 @@ pub enum Command {
         #[command(flatten)]
         named: IndexArgs,
     },
+    /// Create an index; succeeds if an identical one exists
+    #[command(after_help = create::HELP)]
+    Create(create::CreateIndexArgs),
 }
 
 /// One index.
@@ -73,6 +78,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&IndexDetails { index: index.unwrap_or_default(), params })
         }
         Command::Explain { named } => ctx.output.print(&Explanation::from(describe(ctx, named).await?)),
+        Command::Create(args) => create::run(ctx, args).await,
     }
 }
 

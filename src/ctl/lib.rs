@@ -19,6 +19,7 @@ mod config;
 mod confirm;
 mod connect;
 mod context;
+mod creation;
 mod data;
 mod db;
 mod debug;
@@ -60,6 +61,7 @@ mod segment;
 mod session;
 mod snapshot;
 mod state;
+mod stderr;
 mod storage;
 mod task;
 mod terminal;
@@ -101,12 +103,22 @@ struct Cli {
     #[arg(ignore_case = true)]
     format: OutputFormat,
 
+    /// Short for -o json
+    #[arg(long, global = true)]
+    json: bool,
+
     /// Confirm a destructive command without a prompt
     #[arg(short = 'y', long, global = true)]
     yes: bool,
 
     #[command(subcommand)]
     noun: Noun,
+}
+
+impl Cli {
+    fn format(&self) -> OutputFormat {
+        if self.json { OutputFormat::Json } else { self.format }
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -183,7 +195,7 @@ enum Noun {
     /// Show segments and explain their state
     #[command(subcommand)]
     Segment(segment::Command),
-    /// Show the progress of indexes
+    /// Create indexes, and show their progress
     #[command(subcommand)]
     Index(index::Command),
     /// Show and start compactions
@@ -195,7 +207,7 @@ enum Noun {
     /// Show and cancel the tasks of data nodes
     #[command(subcommand)]
     Task(task::Command),
-    /// Show, commit and abort bulk imports
+    /// Start, show, commit and abort bulk imports
     #[command(subcommand)]
     ImportJob(import_job::Command),
     /// Manage the dictionaries and word lists of analyzers
@@ -258,16 +270,15 @@ enum Noun {
 
 /// Runs a command line, and prints its result.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let matches = help::group_commands(Cli::command()).try_get_matches_from(args);
+    let args: Vec<OsString> = args.into_iter().collect();
+    let matches = help::group_commands(Cli::command()).try_get_matches_from(&args);
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
-        Err(mut error) => {
-            option::hide_credentials(&mut error);
-            // --help and --version also end here. A closed stdout or stderr does not matter.
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { 2 } else { 0 });
-        }
+        Err(error) => return print_usage(error, &args),
     };
+    if cli.format() == OutputFormat::Json {
+        stderr::use_json();
+    }
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for warning in &option::unknown_variables(variables) {
         output::warn(warning);
@@ -286,15 +297,29 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.is_silent() {
-                output::note(&format!("roostctl: {failure}"));
+                stderr::error(&failure);
             }
             ExitCode::from(failure.exit_code())
         }
     }
 }
 
+/// Prints a wrong command line's error, or the text of --help or --version.
+fn print_usage(mut error: clap::Error, args: &[OsString]) -> ExitCode {
+    option::hide_credentials(&mut error);
+    let is_mistake = error.use_stderr();
+    if is_mistake && option::has_json(args) {
+        stderr::use_json();
+        stderr::error(&CtlError::from_clap(error));
+    } else {
+        // A closed stdout or stderr does not matter.
+        let _ = error.print();
+    }
+    ExitCode::from(if is_mistake { 2 } else { 0 })
+}
+
 async fn execute(cli: Cli, write: output::OutputSink) -> Result<(), CtlError> {
-    let output = Printer { format: cli.format, write };
+    let output = Printer { format: cli.format(), write };
     let login = cli.login.read()?;
     let dialer = CtlDialer::new(&cli.connect, &login);
     dispatch(Context { dialer, login, output, yes: cli.yes }, cli.noun).await

@@ -215,7 +215,7 @@ fn ids_of(
     names: &[String],
     known: &BTreeMap<String, i64>,
 ) -> Result<Vec<i64>, CtlError> {
-    let missing = |name| CtlError::Failed(one_line(&format!("collection {} has no {noun} {name}", target.name())));
+    let missing = |name| CtlError::not_found(format!("collection {} has no {noun} {name}", target.name()));
     names.iter().map(|name| known.get(name).copied().ok_or_else(|| missing(name))).collect()
 }
 

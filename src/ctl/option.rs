@@ -1,6 +1,7 @@
 //! Lenient parsers for options and environment variables: case-insensitive choices, durations, and lists with spaces.
 
 use std::convert::Infallible;
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -48,6 +49,15 @@ pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let unknown = names.filter(|name| name.starts_with("ROOSTCTL_") && !ENV_VARS.contains(&name.as_str()));
     let known = format!("{} and ROOST_CLUSTER_SECRET", ENV_VARS.join(", "));
     unknown.map(|name| format!("the variable {name} has no effect; roostctl reads {known}")).collect()
+}
+
+/// Returns whether a command line chooses JSON. clap cannot tell for a wrong one, because it stops at the mistake.
+pub fn has_json(args: &[OsString]) -> bool {
+    let words: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().to_ascii_lowercase()).collect();
+    let options = words.split(|word| word == "--").next().unwrap_or_default();
+    let is_whole = |word: &String| ["--json", "-ojson", "-o=json", "--output=json"].contains(&word.as_str());
+    options.iter().any(is_whole)
+        || options.windows(2).any(|pair| pair == ["-o", "json"] || pair == ["--output", "json"])
 }
 
 /// Hides `user:password@` in the value that an error quotes.

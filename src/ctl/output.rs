@@ -1,7 +1,6 @@
 //! Prints reports on stdout, as tables for people or as JSON for programs. A closed stdout ends the command quietly
 //! instead of causing a panic.
 
-use std::cell::RefCell;
 use std::io::{self, Write};
 use std::sync::Arc;
 
@@ -11,6 +10,7 @@ use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
+pub use super::stderr::{capture_notes, note, warn};
 use super::{json, terminal};
 
 /// The values of `-o`.
@@ -95,29 +95,6 @@ fn write_line(out: &mut dyn Write, text: &str) -> Result<(), CtlError> {
         io::ErrorKind::BrokenPipe => CtlError::StdoutClosed,
         _ => CtlError::io("stdout", &error),
     })
-}
-
-thread_local! {
-    static CAPTURED_NOTES: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-}
-
-/// Runs `command` and returns its stderr messages instead of printing them, because a node's stderr is its log.
-pub fn capture_notes<T>(command: impl FnOnce() -> T) -> (T, Vec<String>) {
-    CAPTURED_NOTES.set(Some(Vec::new()));
-    (command(), CAPTURED_NOTES.take().unwrap_or_default())
-}
-
-/// Prints a message on stderr. `eprintln!` would panic if stderr is closed.
-pub fn note(text: &str) {
-    if CAPTURED_NOTES.with_borrow_mut(|slot| slot.as_mut().map(|notes| notes.push(text.to_owned()))).is_some() {
-        return;
-    }
-    // A closed stderr has no reader, and the command's work matters more than its messages.
-    let _ = writeln!(io::stderr().lock(), "{}", terminal::escape_output(text));
-}
-
-pub fn warn(text: &str) {
-    note(&format!("roostctl: warning: {}", one_line(text)));
 }
 
 /// Returns a table without borders and with a header in capitals, so that `awk` can read it as well.

@@ -59,7 +59,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&Partitions { partitions })
         }
         Command::Describe { collection, name, scope } => {
-            let not_found = CtlError::Failed(format!("collection {collection} has no partition {name}"));
+            let not_found = CtlError::not_found(format!("collection {collection} has no partition {name}"));
             let all = fetch_all(ctx, scope.db, collection).await?;
             ctx.output.print(&all.into_iter().find(|partition| partition.name == name).ok_or(not_found)?)
         }
@@ -110,7 +110,7 @@ struct Partitions {
 pub struct Partition {
     pub name: String,
     pub id: i64,
-    created_timestamp: u64,
+    pub created_timestamp: u64,
 }
 
 impl Report for Partitions {

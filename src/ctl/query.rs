@@ -1,5 +1,6 @@
 //! Shared code for the QueryCoord commands (loads, replicas, resource groups): API calls and the collection argument.
 
+use roost_state_machine::error::Cause;
 use roost_state_machine::limits;
 use roost_state_machine::pb::catalog::{InspectCollectionRequest, InspectCollectionResponse};
 use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
@@ -46,7 +47,9 @@ impl CollectionArg {
     /// Returns the collection's id, or an error if the collection is not loaded.
     pub async fn loaded_id(&self, ctx: &Context) -> Result<i64, CtlError> {
         let (id, is_loaded) = self.resolve(ctx).await?;
-        if is_loaded { Ok(id) } else { Err(CtlError::Failed(format!("collection {} is not loaded", self.name()))) }
+        let error =
+            || CtlError::Rejected(Cause::FailedPrecondition, format!("collection {} is not loaded", self.name()));
+        is_loaded.then_some(id).ok_or_else(error)
     }
 
     pub fn print_done(&self, ctx: &Context, done: &'static str) -> Result<(), CtlError> {
@@ -61,7 +64,7 @@ pub async fn call_querycoord<Q, A: StatusResponse>(
 ) -> Result<A, CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let mut client = QueryCoordClient::new(session.channel.clone()).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-    session.check_status(session.await_reply(rpc(&mut client, session.request(message))).await?)
+    session.await_status(rpc(&mut client, session.request(message))).await
 }
 
 /// Calls the Serving service, which is the admin API for loaded collections.

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::confirm::confirm;
 use super::context::Context;
+use super::creation::{self, RepeatArg};
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, format_entities};
 
@@ -29,6 +30,8 @@ pub enum Command {
         name: String,
         #[arg(long, default_value = "")]
         description: String,
+        #[command(flatten)]
+        repeat: RepeatArg,
     },
     /// Drop a role
     #[command(after_help = DONE_JSON)]
@@ -52,12 +55,12 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::Describe { name } => {
             let roles = fetch_roles(ctx, Some(name.clone())).await?;
             if roles.is_empty() {
-                Err(CtlError::Failed(format!("there is no role {name}")))
+                Err(CtlError::not_found(format!("there is no role {name}")))
             } else {
                 ctx.output.print(&Roles { roles })
             }
         }
-        Command::Create { name, description } => create(ctx, name, description).await,
+        Command::Create { name, description, repeat } => create(ctx, name, &description, &repeat).await,
         Command::Drop { name, force } => drop(ctx, name, force).await,
         Command::Grant { role, user } => operate_role(ctx, role, user, OperateUserRoleType::AddUserToRole).await,
         Command::Revoke { role, user } => operate_role(ctx, role, user, OperateUserRoleType::RemoveUserFromRole).await,
@@ -76,12 +79,18 @@ async fn fetch_roles(ctx: &Context, name: Option<String>) -> Result<Vec<Role>, C
     Ok(reply.results.into_iter().map(role).collect())
 }
 
-async fn create(ctx: &Context, name: String, description: String) -> Result<(), CtlError> {
-    let entity = Some(RoleEntity { name: name.clone(), description });
+async fn create(ctx: &Context, name: String, description: &str, repeat: &RepeatArg) -> Result<(), CtlError> {
+    let entity = Some(RoleEntity { name: name.clone(), description: description.to_owned() });
     let request = CreateRoleRequest { entity, ..CreateRoleRequest::default() };
     let session = ctx.dialer.with_leader().await?;
-    session.call_root(request, async |mut client, req| client.create_role(req).await).await?;
-    ctx.output.print(&DoneReport { kind: "role", name: &name, done: "created" })
+    let created = session.call_root(request, async |mut client, req| client.create_role(req).await).await;
+    let created = creation::name_limit(ctx, "limits.max_roles", created).await;
+    let find_difference = async || {
+        let found = fetch_roles(ctx, Some(name.clone())).await?;
+        Ok(found.first().and_then(|role| creation::compare_description(description, &role.description)))
+    };
+    let done = repeat.outcome(created, find_difference).await?;
+    ctx.output.print(&DoneReport { kind: "role", name: &name, done })
 }
 
 async fn drop(ctx: &Context, name: String, force: bool) -> Result<(), CtlError> {

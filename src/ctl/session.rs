@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use roost_state_machine::error::Cause;
 use roost_state_machine::limits;
 use roost_state_machine::pb::access::access_client::AccessClient;
 use roost_state_machine::pb::admin::admin_client::AdminClient;
@@ -64,7 +65,7 @@ impl CtlSession {
         let client = RootCoordClient::new(self.channel.clone())
             .max_decoding_message_size(limits::REPLY_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX);
-        self.check_status(self.await_reply(rpc(client, self.request(msg))).await?)
+        self.await_status(rpc(client, self.request(msg))).await
     }
 
     /// Calls Roost's Catalog service, and also checks the Milvus status in the response.
@@ -80,15 +81,21 @@ impl CtlSession {
         let client = CatalogClient::new(self.channel.clone())
             .max_decoding_message_size(limits::REPLY_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX);
-        self.check_status(self.await_reply(rpc(client, self.request(msg))).await?)
+        self.await_status(rpc(client, self.request(msg))).await
     }
 
-    pub fn check_status<A: StatusResponse>(&self, response: A) -> Result<A, CtlError> {
-        match response.milvus_status() {
+    /// Like [`Self::await_reply`], but also checks the Milvus status in the response.
+    pub async fn await_status<A: StatusResponse>(
+        &self,
+        rpc: impl Future<Output = Result<Response<A>, Status>>,
+    ) -> Result<A, CtlError> {
+        let response = self.await_response(rpc).await?;
+        match response.get_ref().milvus_status() {
             Some(status) if status.code != 0 || status.error_code != 0 => {
-                Err(CtlError::from_milvus(&self.node, status))
+                let cause = Cause::read(response.metadata()).unwrap_or(Cause::Other);
+                Err(CtlError::from_milvus(&self.node, status, cause))
             }
-            _ => Ok(response),
+            _ => Ok(response.into_inner()),
         }
     }
 
@@ -119,8 +126,12 @@ impl CtlSession {
     }
 
     pub async fn await_reply<A>(&self, rpc: impl Future<Output = Result<Response<A>, Status>>) -> Result<A, CtlError> {
+        self.await_response(rpc).await.map(Response::into_inner)
+    }
+
+    async fn await_response<R>(&self, rpc: impl Future<Output = Result<R, Status>>) -> Result<R, CtlError> {
         match timeout_at(self.deadline, rpc).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(status)) => Err(CtlError::from_status(&self.node, &status)),
             Err(_) => Err(CtlError::timed_out(&self.node, self.started.elapsed())),
         }

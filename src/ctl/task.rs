@@ -4,6 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Subcommand;
 use roost_cluster::client::data::{CancelTaskRequest, ListedTask, Task};
+use roost_state_machine::error::Cause;
 use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
@@ -53,7 +54,10 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let session = ctx.dialer.with_leader().await?;
             let request = CancelTaskRequest { id };
             if !session.call(request, async |channel, req| client(channel).cancel_task(req).await).await?.changed {
-                return Err(CtlError::Failed(format!("task {id} was not cancelled, because it is not running")));
+                return Err(CtlError::Rejected(
+                    Cause::FailedPrecondition,
+                    format!("task {id} was not cancelled, because it is not running"),
+                ));
             }
             ctx.output.print(&DoneReport { kind: "task", name: &id.to_string(), done: "cancelled" })
         }

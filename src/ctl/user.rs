@@ -8,10 +8,12 @@ use roost_config::{Secret, parse_password, read_password};
 use roost_state_machine::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
 use roost_state_machine::pb::internal::CredentialInfo;
 use roost_state_machine::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
+use roost_state_machine::pb::rootcoord::GetCredentialRequest;
 use serde::Serialize;
 
 use super::confirm::confirm;
 use super::context::Context;
+use super::creation::{self, RepeatArg};
 use super::exit::CtlError;
 use super::login::warn_about_password;
 use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash};
@@ -41,6 +43,8 @@ pub enum Command {
         password: PasswordArgs,
         #[arg(long, default_value = "")]
         description: String,
+        #[command(flatten)]
+        repeat: RepeatArg,
     },
     /// Set a user's password, without the old one
     #[command(after_help = DONE_JSON)]
@@ -78,12 +82,14 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::Describe { name } => {
             let users = fetch_users(ctx, Some(name.clone())).await?;
             if users.is_empty() {
-                Err(CtlError::Failed(format!("there is no user {name}")))
+                Err(CtlError::not_found(format!("there is no user {name}")))
             } else {
                 ctx.output.print(&Users { users })
             }
         }
-        Command::Create { name, password, description } => create(ctx, name, &password, description).await,
+        Command::Create { name, password, description, repeat } => {
+            create(ctx, name, &password, &description, &repeat).await
+        }
         Command::Password { name, password } => set_password(ctx, name, &password).await,
         Command::Limit { name, collections, none } => limit(ctx, name, collections, none).await,
         Command::Drop { name } => drop(ctx, name).await,
@@ -103,16 +109,34 @@ async fn fetch_users(ctx: &Context, name: Option<String>) -> Result<Vec<User>, C
     Ok(reply.results.into_iter().map(user).collect())
 }
 
-async fn create(ctx: &Context, name: String, source: &PasswordArgs, description: String) -> Result<(), CtlError> {
+async fn create(
+    ctx: &Context,
+    name: String,
+    source: &PasswordArgs,
+    description: &str,
+    repeat: &RepeatArg,
+) -> Result<(), CtlError> {
+    let password = read_new_password(source)?;
     let request = CredentialInfo {
         username: name.clone(),
-        encrypted_password: hash_password(source)?,
-        description: Some(description),
+        encrypted_password: hash(&password)?,
+        description: Some(description.to_owned()),
         ..CredentialInfo::default()
     };
     let session = ctx.dialer.with_leader().await?;
-    session.call_root(request, async |mut client, req| client.create_credential(req).await).await?;
-    ctx.output.print(&DoneReport { kind: "user", name: &name, done: "created" })
+    let created = session.call_root(request, async |mut client, req| client.create_credential(req).await).await;
+    let created = creation::name_limit(ctx, "limits.max_users", created).await;
+    let find_difference = async || {
+        let request = GetCredentialRequest { username: name.clone(), ..GetCredentialRequest::default() };
+        let stored = session.call_root(request, async |mut client, req| client.get_credential(req).await).await?;
+        if !bcrypt::verify(password.expose(), &stored.password).unwrap_or(false) {
+            return Ok(Some("another password, which `roostctl user password` sets".to_owned()));
+        }
+        let found = fetch_users(ctx, Some(name.clone())).await?;
+        Ok(found.first().and_then(|user| creation::compare_description(description, &user.description)))
+    };
+    let done = repeat.outcome(created, find_difference).await?;
+    ctx.output.print(&DoneReport { kind: "user", name: &name, done })
 }
 
 async fn set_password(ctx: &Context, name: String, source: &PasswordArgs) -> Result<(), CtlError> {
@@ -153,18 +177,26 @@ async fn drop(ctx: &Context, name: String) -> Result<(), CtlError> {
 
 /// Reads and hashes the password, which never leaves this process.
 pub fn hash_password(source: &PasswordArgs) -> Result<String, CtlError> {
+    hash(&read_new_password(source)?)
+}
+
+fn read_new_password(source: &PasswordArgs) -> Result<Secret, CtlError> {
     let password = match source.password_file.as_str() {
         "-" => read_stdin().map_err(|error| CtlError::io("the password on stdin", &error))?,
         path => read_password(Path::new(path)).map_err(CtlError::Usage)?,
     };
-    let password = password.expose();
-    warn_about_password(password);
-    if !PASSWORD_LEN_RANGE.contains(&password.len()) {
+    warn_about_password(password.expose());
+    if !PASSWORD_LEN_RANGE.contains(&password.expose().len()) {
         let min = PASSWORD_LEN_RANGE.start();
         let max = PASSWORD_LEN_RANGE.end();
         return Err(CtlError::Usage(format!("a password must have {min} to {max} bytes")));
     }
-    bcrypt::hash(password, BCRYPT_COST).map_err(|error| CtlError::Failed(format!("cannot hash the password: {error}")))
+    Ok(password)
+}
+
+fn hash(password: &Secret) -> Result<String, CtlError> {
+    bcrypt::hash(password.expose(), BCRYPT_COST)
+        .map_err(|error| CtlError::Failed(format!("cannot hash the password: {error}")))
 }
 
 /// Reads one line from a terminal. Other input is read like a file.

@@ -4,16 +4,18 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::Serialize;
+use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::connect::parse_timeout;
 use super::exit::{CtlError, one_line};
 use super::limits::CTL_RETRY_DELAY;
-use super::output::note;
+use super::stderr;
 
 /// The interval doubles up to this, so that short work is seen to end at once, and long work costs the cluster little.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+pub const TIMEOUT_DEFAULT: &str = "1h";
 
 /// The options of a command that begins such work.
 #[derive(Debug, clap::Args)]
@@ -22,7 +24,7 @@ pub struct WaitArgs {
     #[arg(long)]
     wait: bool,
     /// The longest wait; the work goes on after it
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_timeout, requires = "wait")]
+    #[arg(long, value_name = "TIME", default_value = TIMEOUT_DEFAULT, value_parser = parse_timeout, requires = "wait")]
     wait_timeout: Duration,
 }
 
@@ -34,7 +36,7 @@ impl WaitArgs {
 }
 
 /// How far unfinished work has come.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// One word, such as "building".
     pub state: String,
@@ -82,7 +84,9 @@ pub async fn until<T>(
             return Err(CtlError::TimedOut(format!("{subject} has not ended within {limit}, and goes on: {progress}")));
         }
         if shown.as_ref() != Some(&progress) {
-            note(&format!("{subject}: {progress}"));
+            let Progress { state, percent, detail } = &progress;
+            let fields = json!({ "subject": subject, "state": state, "percent": percent, "detail": detail });
+            stderr::print(&format!("{subject}: {progress}"), &json!({ "progress": fields }));
             shown = Some(progress);
         }
         sleep_until(deadline.min(Instant::now() + interval)).await;
@@ -93,7 +97,7 @@ pub async fn until<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::capture_notes;
+    use crate::stderr::capture_notes;
 
     type Answer = Result<Poll<u8>, CtlError>;
 

@@ -7,6 +7,7 @@ mod backup;
 mod broadcast;
 mod cli;
 mod cli_outage;
+mod cli_scripts;
 mod cluster;
 mod disk;
 mod etcd_copy;

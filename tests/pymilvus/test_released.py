@@ -98,6 +98,9 @@ def printed(cluster: LocalCluster, command: str) -> Any:
     """The JSON of a command, with ids and timestamps as the numbers that releases up to 0.5.0 printed."""
 
     def with_numbers(row: dict[str, Any]) -> dict[str, Any]:
+        # Nor did their list of collections name the database.
+        if "shards" in row:
+            assert row.pop("database") == "default"
         return row | {key: int(row[key]) for key in ("id", "collection_id", "created_timestamp") if key in row}
 
     return json.loads(cluster.command("ctl", "-o", "json", *command.split()), object_hook=with_numbers)

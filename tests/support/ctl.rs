@@ -35,6 +35,15 @@ impl CmdOutput {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
+    /// Returns the error of a command with JSON output that must have failed. Each line of stderr must be JSON.
+    #[track_caller]
+    pub fn error(&self) -> Value {
+        let lines: Result<Vec<Value>, _> = self.stderr.lines().map(serde_json::from_str).collect();
+        let mut last = lines.ok().and_then(|mut lines| lines.pop()).unwrap_or_default();
+        assert!(self.code != 0 && last["error"]["exit_code"] == self.code, "{self:?}");
+        last["error"].take()
+    }
+
     #[track_caller]
     pub fn ok(self) -> Self {
         assert_eq!(self.code, 0, "{self:?}");

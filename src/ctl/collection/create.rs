@@ -78,8 +78,8 @@ pub async fn create(ctx: &Context, args: &CreateCollectionArgs) -> Result<String
         let field = index.field_name.clone();
         let index = CreateFieldIndexRequest { db_name: db_name.clone(), collection_name: args.name.clone(), ..index };
         session.call(index, async |channel, req| data::client(channel).create_field_index(req).await).await.map_err(
-            |reason| {
-                CtlError::Failed(format!("the collection exists, but the index of {field} was not created: {reason}"))
+            |error| {
+                error.reword(|text| format!("the collection exists, but the index of {field} was not created: {text}"))
             },
         )?;
     }

@@ -4,9 +4,10 @@ mod create;
 mod report;
 
 use clap::{ArgGroup, Subcommand};
+use roost_state_machine::error::Cause;
 use roost_state_machine::pb::catalog::{AlterCollectionRequest, DropCollectionRequest, InspectCollectionRequest};
 use roost_state_machine::pb::common::KeyValuePair;
-use roost_state_machine::pb::milvus::{HasCollectionRequest, ShowCollectionsRequest};
+use roost_state_machine::pb::milvus::{HasCollectionRequest, ListDatabasesRequest, ShowCollectionsRequest};
 use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
@@ -17,10 +18,12 @@ use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, table};
+use super::session::CtlSession;
 use super::tso::format_ts;
 use super::{property, schema_file, undrop};
 
-const LIST_JSON: &str = "JSON: {\"collections\": [{\"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
+const LIST_JSON: &str =
+    "JSON: {\"collections\": [{\"database\", \"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "\
 JSON: {\"name\", \"id\", \"database\", \"database_id\", \"description\", \"aliases\": [name], \"partitions\": count,
   \"created_by\": or null,
@@ -43,6 +46,9 @@ pub enum Command {
     List {
         #[command(flatten)]
         scope: DatabaseArg,
+        /// Those of all databases, each as DATABASE.NAME
+        #[arg(short = 'A', long, conflicts_with = "db")]
+        all_databases: bool,
     },
     /// Show a collection's schema, channels, aliases and properties
     #[command(after_help = DESCRIBE_JSON)]
@@ -106,7 +112,11 @@ pub struct RevisionArg {
 
 pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List { scope } => list(ctx, scope.db).await,
+        Command::List { scope, all_databases } => {
+            let session = ctx.dialer.any_node().await?;
+            let collections = if all_databases { list_all(&session).await? } else { list(&session, &scope.db).await? };
+            ctx.output.print(&Collections { collections, all_databases })
+        }
         Command::Describe { name, id, scope } => describe(ctx, scope.db, name, id).await,
         Command::Create(args) => {
             let database = create::create(ctx, &args).await?;
@@ -143,14 +153,33 @@ async fn drop(ctx: &Context, database: &str, name: &str, if_revision: Option<u64
     print_done(ctx, database, name, drop_outcome(found.value))
 }
 
-async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {
-    let session = ctx.dialer.any_node().await?;
-    let request = ShowCollectionsRequest { db_name, ..Default::default() };
+async fn list_all(session: &CtlSession) -> Result<Vec<CollectionSummary>, CtlError> {
+    let request = ListDatabasesRequest::default();
+    let databases = session.call_root(request, async |mut client, req| client.list_databases(req).await).await?;
+    let mut collections = Vec::new();
+    for database in &databases.db_names {
+        match list(session, database).await {
+            // It was dropped in the meantime.
+            Err(error) if error.has_cause(Cause::NotFound) => {}
+            found => collections.extend(found?),
+        }
+    }
+    Ok(collections)
+}
+
+async fn list(session: &CtlSession, database: &str) -> Result<Vec<CollectionSummary>, CtlError> {
+    let request = ShowCollectionsRequest { db_name: database.to_owned(), ..Default::default() };
     let list = session.call_root(request, async |mut client, req| client.show_collections(req).await).await?;
     let rows = list.collection_names.into_iter().zip(list.collection_ids).zip(list.shards_num);
     let rows = rows.zip(list.created_timestamps);
-    let entry = |(((name, id), shards), created_timestamp)| CollectionSummary { name, id, shards, created_timestamp };
-    ctx.output.print(&Collections { collections: rows.map(entry).collect() })
+    let entry = |(((name, id), shards), created_timestamp)| CollectionSummary {
+        database: database.to_owned(),
+        name,
+        id,
+        shards,
+        created_timestamp,
+    };
+    Ok(rows.map(entry).collect())
 }
 
 async fn describe(ctx: &Context, db_name: String, name: Option<String>, id: Option<i64>) -> Result<(), CtlError> {
@@ -165,10 +194,13 @@ async fn describe(ctx: &Context, db_name: String, name: Option<String>, id: Opti
 #[derive(Debug, Serialize)]
 struct Collections {
     collections: Vec<CollectionSummary>,
+    #[serde(skip)]
+    all_databases: bool,
 }
 
 #[derive(Debug, Serialize)]
 struct CollectionSummary {
+    database: String,
     name: String,
     id: i64,
     shards: i32,
@@ -180,7 +212,9 @@ impl Report for Collections {
         let row = |entry: &CollectionSummary| {
             let id = entry.id.to_string();
             let shards = entry.shards.to_string();
-            vec![entry.name.clone(), id, shards, format_ts(entry.created_timestamp)]
+            let qualified = QualifiedName::new(&entry.database, &entry.name);
+            let name = if self.all_databases { qualified.to_string() } else { entry.name.clone() };
+            vec![name, id, shards, format_ts(entry.created_timestamp)]
         };
         table(&["NAME", "ID", "SHARDS", "CREATED"], self.collections.iter().map(row))
     }

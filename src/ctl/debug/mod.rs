@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::{Parser, Subcommand};
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join_all};
+use roost_state_machine::error::Cause;
 use roost_state_machine::limits;
 use roost_state_machine::pb::admin::MemberListRequest;
 use roost_state_machine::pb::monitor::ReadDiagnosticsRequest;
@@ -88,7 +89,7 @@ pub async fn run(ctx: &Context, Command::Bundle { file, complete }: Command) -> 
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let file = file.unwrap_or_else(|| PathBuf::from(format!("{BUNDLE_DIR}-{now_s}.tar.gz")));
     if file.exists() {
-        return Err(CtlError::Failed(format!("{} exists already", file.display())));
+        return Err(CtlError::Rejected(Cause::AlreadyExists, format!("{} exists already", file.display())));
     }
     let mut files = Vec::new();
     let mut missing = Vec::new();

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use roost_platform::tls::Connector;
+use roost_state_machine::error::Cause;
 use roost_state_machine::pb::etcd::api::auth_client::AuthClient;
 use roost_state_machine::pb::etcd::api::kv_client::KvClient;
 use roost_state_machine::pb::etcd::api::maintenance_client::MaintenanceClient;
@@ -196,9 +197,10 @@ impl EtcdClient {
             Code::OutOfRange if text.contains("too large") => return EtcdCallError::TooLarge,
             // A server-side limit: Roost limits the response size, and etcd the request size.
             Code::InvalidArgument if text == "etcdserver: request is too large" => return EtcdCallError::TooLarge,
-            _ if is_auth_error => {
-                CtlError::Failed(format!("{} at {node}: {text} (set the credentials with {})", self.kind, self.hint))
-            }
+            _ if is_auth_error => CtlError::Rejected(
+                Cause::Unauthenticated,
+                format!("{} at {node}: {text} (set the credentials with {})", self.kind, self.hint),
+            ),
             _ if exit::is_transport(status) => {
                 CtlError::Unreachable(format!("{}: {}", self.describe(), exit::root_cause(status)))
             }

@@ -116,7 +116,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::Describe { id } => {
             let nodes = list(ctx, ListRequest { role: 0, server_id: id }).await?;
             if nodes.nodes.is_empty() {
-                return Err(CtlError::Failed(format!("worker node {id} does not exist or is dead")));
+                return Err(CtlError::not_found(format!("worker node {id} does not exist or is dead")));
             }
             ctx.output.print(&NodeDetails(nodes))
         }

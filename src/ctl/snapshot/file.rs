@@ -6,6 +6,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use roost_state_machine::error::Cause;
+
 use crate::exit::CtlError;
 
 /// A snapshot file that is being written. Dropping it before [`PartialFile::finish`] removes the data.
@@ -96,9 +98,10 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 fn check_target(target: &Path, force: bool) -> Result<(), CtlError> {
     match fs::symlink_metadata(target) {
         Ok(metadata) if metadata.is_dir() => Err(not_a_file(target)),
-        Ok(_) if !force => {
-            Err(CtlError::Failed(format!("{} already exists; use --force to replace it", target.display())))
-        }
+        Ok(_) if !force => Err(CtlError::Rejected(
+            Cause::AlreadyExists,
+            format!("{} already exists; use --force to replace it", target.display()),
+        )),
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(CtlError::io(target.display(), &error)),

@@ -2,6 +2,7 @@
 //! and stores it to deduplicate retries, and every API returns the same message. Codes, messages and flags follow
 //! Milvus 2.6, because clients match on them.
 
+mod cause;
 pub mod code;
 mod kind;
 mod table;
@@ -11,6 +12,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::pb::common::{ErrorCode, Status};
+pub use cause::Cause;
 use kind::ErrorParts;
 
 /// Maximum bytes of a gRPC status message, which is sent as an HTTP/2 header.
@@ -289,7 +291,9 @@ impl Rejection {
     /// Converts the rejection for calls without a status in their reply: streams and Roost's own services.
     pub fn to_tonic(&self) -> tonic::Status {
         let parts = self.parts();
-        tonic::Status::new(parts.kind.grpc_code, kind::truncate(&parts.text(), MAX_HEADER_TEXT_BYTES))
+        let mut status = tonic::Status::new(parts.kind.grpc_code, kind::truncate(&parts.text(), MAX_HEADER_TEXT_BYTES));
+        self.cause().write(status.metadata_mut());
+        status
     }
 }
 

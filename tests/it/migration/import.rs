@@ -19,7 +19,7 @@ async fn a_snapshot_is_imported_once_it_is_confirmed() {
         true
     );
     assert_eq!(checked["moved"]["collections"], 4, "{checked}");
-    run(&cluster, &format!("{import} --root-path other")).await.fails_with(1, r#"found: "by-dev""#);
+    run(&cluster, &format!("{import} --root-path other")).await.fails_with(1, r#"found: \"by-dev\""#);
     run_offline(&format!("{import} --timeout 100ms")).await.fails_with(3, "no node could be reached");
     let unconfirmed = run(&cluster, &import).await;
     assert!(unconfirmed.stderr.contains("cannot be fenced"), "{unconfirmed:?}");
@@ -75,7 +75,7 @@ async fn an_etcd_that_is_in_use_is_not_imported() {
     let import = format!("import milvus --etcd {}", etcd.endpoint());
     run(&cluster, &import).await.fails_with(1, "no other root path");
     fill(&etcd).await;
-    run(&cluster, &format!("{import} --root-path=")).await.fails_with(1, r#"found: "by-dev""#);
+    run(&cluster, &format!("{import} --root-path=")).await.fails_with(1, r#"found: \"by-dev\""#);
     let session = "by-dev/meta/session/datanode-9";
     etcd.client().put(session, r#"{"ServerID":9,"ServerName":"datanode","Version":"2.6.20"}"#, 0).await.unwrap();
     assert_eq!(run_offline(&format!("{import} --dry-run")).await.json()["sessions"][0], "datanode-9");

@@ -15,7 +15,7 @@
 //! - `upgrade`: mixed Milvus 2.6 and 3.0 nodes; `way_back`: indexes that prevent a rollback to 2.6;
 //! - `storage_v3`: deletes, statistics and TEXT files of segments with manifests;
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
-//! - `files`: object store consistency checks.
+//! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for.
 
 mod announced;
 mod backfill;
@@ -39,6 +39,7 @@ mod problems;
 mod reactions;
 mod replay;
 mod root_path;
+mod scripts;
 mod slow_logs;
 mod storage_v3;
 mod tasks;

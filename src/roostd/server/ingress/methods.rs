@@ -15,6 +15,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb;
 use roost_state_machine::state::access::operator::Role;
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 
 use super::footprint::{LayoutId, MessageLayouts};
 use crate::monitor::calls::CallMethod;
@@ -242,10 +243,14 @@ pub(super) fn rejection_reply(location: Option<StatusLocation>, rejection: &Reje
         return rejection.to_tonic().into_http();
     };
     let status = rejection.to_status().encode_to_vec();
-    match location {
+    let mut response = match location {
         StatusLocation::Whole => message_reply(&status),
         StatusLocation::Field(number) => message_reply(&encode_field(number, &status)),
-    }
+    };
+    let mut metadata = MetadataMap::new();
+    rejection.cause().write(&mut metadata);
+    response.headers_mut().extend(metadata.into_headers());
+    response
 }
 
 /// Builds a reply of one small message.

@@ -31,6 +31,7 @@ const READ_ONLY_VERBS: &[&str] = &[
     "tail",
     "verify",
     "version",
+    "wait",
 ];
 
 /// Commands that users give outside the routines.
@@ -74,6 +75,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ("file-resource", "no analyzer of a run needs a file"),
     ("group transfer", "it sets the sizes of groups, as `group alter` does"),
     ("import etcd", "needs an etcd with the keys of another application"),
+    ("import-job start", "it makes the call that a proxy makes for a tenant's import"),
     ("load move", "drains of query nodes move segments"),
     ("load release", "tenants do the same with Milvus' call"),
     ("load start", "tenants do the same with Milvus' call"),

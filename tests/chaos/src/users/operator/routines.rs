@@ -20,9 +20,10 @@ const GRANT_IN_DATABASE: RoutineAction = ["grant add public Search --database NA
 /// Each routine cleans up after itself.
 pub const ROUTINES: &[&[RoutineAction]] = &[
     &[
-        ["db create NAME", "db list", "NAME"],
+        ["db create NAME --if-not-exists", "db list", "NAME"],
         ["db alter NAME --set colour=green", "db describe NAME", "green"],
         ["collection create NAME --db NAME --schema SCHEMA", "collection list --db NAME", "NAME"],
+        ["index create NAME vector --db NAME --wait --wait-timeout 9s", "index show NAME vector --db NAME", "vector"],
         ["collection alter NAME --db NAME --set colour=blue", "collection describe NAME --db NAME", "blue"],
         ["alias create aNAME --collection NAME --db NAME", "alias list --db NAME", "aNAME"],
         ["alias alter aNAME --collection NAME --db NAME", "alias describe aNAME --db NAME", "NAME"],
@@ -36,10 +37,10 @@ pub const ROUTINES: &[&[RoutineAction]] = &[
         ["db drop NAME", "db list", "!NAME"],
     ],
     &[
-        ["user create NAME --password-file FILE", "user list", "NAME"],
+        ["user create NAME --password-file FILE --if-not-exists", "user list", "NAME"],
         ["user password NAME --password-file FILE", "user list", "NAME"],
         ["user limit NAME --collections 4711", "user limit NAME", "4711"],
-        ["role create rNAME", "role list", "rNAME"],
+        ["role create rNAME --if-not-exists", "role list", "rNAME"],
         ["role grant rNAME NAME", "user describe NAME", "rNAME"],
         ["grant add rNAME Search", "grant list", "rNAME"],
         ["grant condition rNAME Search true", "grant list", "\"true\""],
