@@ -1,6 +1,7 @@
-//! `roostctl index list|show|explain|create`: creates indexes, and shows their build progress.
+//! `roostctl index`: creates and replaces indexes, and shows their build progress.
 
 mod create;
+mod replace;
 
 use std::collections::BTreeMap;
 
@@ -18,9 +19,11 @@ use super::exit::{CtlError, one_line};
 use super::option;
 use super::output::{Report, format_pairs, table};
 
+const STATES: [&str; 4] = ["building", "switching", "finished", "failed"];
 const LIST_JSON: &str = "\
 JSON: {\"indexes\": [{\"id\", \"name\", \"database\", \"collection\", \"collection_id\", \"field_id\", \"type\",
-  \"state\", \"rows\", \"indexed_rows\", \"segments\", \"indexed_segments\", \"failed_segments\", \"reason\": or null}],
+  \"state\", \"rows\", \"indexed_rows\", \"segments\", \"indexed_segments\", \"failed_segments\", \"reason\": or null,
+\"replaced_id\": or null, \"copies\", \"switched_copies\"}],
   \"next\": value for --after, or null at the end}";
 const SHOW_JSON: &str = "JSON: as in list, and \"params\": {key: value}";
 const EXPLAIN_JSON: &str = "\
@@ -35,7 +38,7 @@ pub enum Command {
         #[command(flatten)]
         selection: ListArgs,
         /// Only those in this state
-        #[arg(long, ignore_case = true, value_parser = option::one_of(&["building", "finished", "failed"]))]
+        #[arg(long, ignore_case = true, value_parser = option::one_of(&STATES))]
         state: Option<String>,
     },
     /// Show one index with its parameters
@@ -53,6 +56,12 @@ pub enum Command {
     /// Create an index; succeeds if an identical one exists
     #[command(after_help = create::HELP)]
     Create(create::CreateIndexArgs),
+    /// Replace the index of a field, also while the collection is loaded
+    #[command(after_help = replace::HELP)]
+    Replace(replace::ReplaceArgs),
+    /// Cancel a replacement, and keep the old index
+    #[command(after_help = replace::CANCEL_JSON)]
+    CancelReplace(replace::CancelArgs),
 }
 
 /// One index.
@@ -79,6 +88,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         }
         Command::Explain { named } => ctx.output.print(&Explanation::from(describe(ctx, named).await?)),
         Command::Create(args) => create::run(ctx, args).await,
+        Command::Replace(args) => replace::run(ctx, args).await,
+        Command::CancelReplace(args) => replace::cancel(ctx, args).await,
     }
 }
 
@@ -112,7 +123,7 @@ impl Report for IndexDetails {
     fn table(&self) -> String {
         let index = &self.index;
         let params = self.params.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>();
-        format_pairs(&[
+        let mut pairs = vec![
             ("id", index.id.to_string()),
             ("name", index.name.clone()),
             (
@@ -127,7 +138,12 @@ impl Report for IndexDetails {
             ("segments", format!("{} of {}", index.indexed_segments, index.segments)),
             ("failed segments", index.failed_segments.to_string()),
             ("last error", text_or_dash(&index.reason)),
-        ])
+        ];
+        if index.replaced_id != 0 {
+            pairs.push(("replaces", index.replaced_id.to_string()));
+            pairs.push(("switched copies", format!("{} of {}", index.switched_copies, index.copies)));
+        }
+        format_pairs(&pairs)
     }
 }
 
@@ -191,7 +207,7 @@ mod tests {
         let expected = concat!(
             r#"{"indexes":[{"id":0,"name":"","database":"","collection":"","collection_id":0,"field_id":0,"#,
             r#""type":"","state":"","rows":0,"indexed_rows":0,"segments":0,"indexed_segments":0,"#,
-            r#""failed_segments":0,"reason":null}],"next":null}"#,
+            r#""failed_segments":0,"reason":null,"replaced_id":null,"copies":0,"switched_copies":0}],"next":null}"#,
         );
         assert_eq!(serde_json::to_string(&list).unwrap(), expected);
         let expected = r#"{"text":"","segments":0,"example":0}"#;

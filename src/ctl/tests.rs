@@ -109,6 +109,8 @@ fn every_documented_verb_parses() {
         "index list --collection c --state building",
         "index show c v --db d",
         "index explain c v",
+        "index replace c v --type HNSW --param M=16 --wait",
+        "index cancel-replace c v --db d",
         "compaction list --collection c --state running",
         "compaction list --requested",
         "compaction show 7",

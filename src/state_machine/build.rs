@@ -75,7 +75,7 @@ const SERIALIZED_DATA_MESSAGES: [(&str, &[&str]); 25] = [
     ("GarbageRun", &["started_ms", "ended_ms", "foreign_written_ms"]),
     ("ImportFile", &[]),
     ("ImportJob", &["database", "reason", "ended_ms"]),
-    ("Index", &["reason"]),
+    ("Index", &["reason", "replaced_id"]),
     ("IndexCause", &[]),
     ("ListCollectionSnapshotsResponse", &["next"]),
     ("ListCompactionsResponse", &["next"]),

@@ -212,6 +212,8 @@ interface Index {
   state: string;
   segments: number;
   indexed_segments: number;
+  copies: number;
+  switched_copies: number;
   reason: string | null;
 }
 interface Load {

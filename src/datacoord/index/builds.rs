@@ -10,7 +10,8 @@ use roost_state_machine::state::View;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 
 /// Returns the finished indexes of each segment. File paths are full paths under the object store's `root`
-/// ([`roost_config::ObjectStoreConfig::root`]). An index without files means brute-force search.
+/// ([`roost_config::ObjectStoreConfig::root`]). An index without files means brute-force search. Successors are
+/// included, although a query node may get only one index for a field.
 pub fn path_infos(view: &View<'_>, root: &str, segment_ids: &[i64]) -> io::Result<Vec<(i64, Vec<IndexFilePathInfo>)>> {
     let mut cache = IndexCache::default();
     let mut by_segment = Vec::with_capacity(segment_ids.len());
@@ -40,7 +41,8 @@ impl IndexCache {
     /// Returns `None` if the index was dropped.
     fn find(&mut self, view: &View<'_>, build: &store::SegmentIndex) -> io::Result<Option<&store::Index>> {
         if self.collection_id != build.collection_id {
-            *self = IndexCache { collection_id: build.collection_id, indexes: view.indexes(build.collection_id)? };
+            let collection_id = build.collection_id;
+            *self = IndexCache { collection_id, indexes: view.indexes_with_successors(collection_id)? };
         }
         Ok(self.indexes.iter().find(|index| index.id == build.index_id))
     }

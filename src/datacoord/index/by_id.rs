@@ -17,11 +17,14 @@ use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::find_field;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
+use roost_state_machine::state::catalog::vector::is_vector_field;
 use roost_state_machine::state::engine::limits::MAX_INDEX_DEFINITION_BYTES;
-use roost_state_machine::state::{AlterIndex, CreateIndex, DropIndex, JSON_PATH, Properties, View, to_pairs};
+use roost_state_machine::state::{
+    AlterIndex, CreateIndex, DropIndex, JSON_PATH, Properties, ReplaceIndex, View, to_pairs,
+};
 
 use super::progress::{CountMode, IndexProgress};
-use super::{builds, json_path, milvus3, params, scalar, vector_types};
+use super::{builds, json_path, milvus3, params, replace, scalar, vector_types};
 use crate::DataCoord;
 
 /// Field parameters that an index does not inherit.
@@ -43,13 +46,16 @@ pub(super) fn check_size(index: &CreateIndex, field: &FieldSchema) -> Result<(),
 }
 
 impl DataCoord {
-    /// Creates an index. Must run on the leader. Repeating the same request succeeds.
+    /// Creates or replaces an index. Must run on the leader. Repeating the same request succeeds.
     pub async fn create_index_by_id(&self, request: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
-        self.index_requests.count(self.define_index(request)).await
+        self.index_requests.count(async { self.define_index(request).await.map(drop) }).await
     }
 
-    async fn define_index(&self, ctx: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
-        let request = &ctx.message;
+    /// Returns the id of the index.
+    pub(crate) async fn define_index(&self, ctx: &CallContext<CreateIndexRequest>) -> Result<i64, CallError> {
+        let mut request = ctx.message.clone();
+        let replaces = replace::take_flag(&mut request.index_params)?;
+        replace::take_flag(&mut request.user_index_params)?;
         let row = self.collection_by_id(ctx, request.collection_id).await?;
         let schema = row.decoded_schema()?;
         let field = find_field(&schema, request.field_id);
@@ -95,7 +101,13 @@ impl DataCoord {
             ts: self.metastore.timestamp(&ctx.call).await?,
         };
         check_size(&command, field)?;
-        self.metastore.propose(&ctx.call, command).await.map(drop)
+        if !replaces {
+            return Ok(self.metastore.propose(&ctx.call, command).await?.index_id);
+        }
+        if is_vector_field(field) {
+            replace::check_query_nodes(&self.metastore.local_view()?, &command)?;
+        }
+        Ok(self.metastore.propose(&ctx.call, ReplaceIndex { index: Box::new(command) }).await?.index_id)
     }
 
     /// Sets or deletes parameters that may change while the collection is not loaded. Must run on the leader.
@@ -281,7 +293,9 @@ impl DataCoord {
     ) -> Result<Vec<IndexInfo>, CallError> {
         let name = name.to_owned();
         let read = move |view: &View<'_>| {
-            let indexes = filter_by_name(view.indexes(collection_id)?, &name);
+            // A successor is described only on request, by its own name.
+            let mut indexes = filter_by_name(view.indexes_with_successors(collection_id)?, &name);
+            indexes.retain(|index| !name.is_empty() || index.replaces().is_none());
             if indexes.is_empty() {
                 return Err(Rejection::IndexNotFound { index: name }.into());
             }

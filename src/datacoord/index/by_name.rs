@@ -20,12 +20,21 @@ use roost_state_machine::state::{JSON_PATH, Properties};
 
 use super::by_id::filter_by_name;
 use super::progress::CountMode;
-use super::{json_path, milvus3, params};
+use super::{json_path, milvus3, params, replace};
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Creates an index. Must run on the leader. Repeating the same request succeeds.
+    /// Creates or replaces an index. Must run on the leader. Repeating the same request succeeds.
     pub async fn create_index(&self, ctx: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
+        let by_id = self.resolve_index(ctx).await?;
+        self.create_index_by_id(&ctx.with_message(by_id)).await
+    }
+
+    /// Returns the request that a proxy would make of this one.
+    pub(crate) async fn resolve_index(
+        &self,
+        ctx: &CallContext<CreateIndexRequest>,
+    ) -> Result<index::CreateIndexRequest, CallError> {
         let request = &ctx.message;
         let row = self.collection(ctx, &request.db_name, &request.collection_name).await?;
         schema::check_index_name(request.index_name.trim())?;
@@ -33,9 +42,14 @@ impl DataCoord {
         let field = params::find_field(&schema, &request.field_name)?;
         let config = self.config.get();
         let is_v3 = milvus3::is_enabled(&self.metastore.local_view()?)?;
-        let spec =
-            params::build_spec(&config.index, &schema, field, &request.field_name, &request.extra_params, is_v3)?;
-        let by_id = index::CreateIndexRequest {
+        let mut extra = request.extra_params.clone();
+        let replaces = replace::take_flag(&mut extra)?;
+        if replaces {
+            replace::inherit_metric(&self.metastore.local_view()?.indexes(row.id)?, field.field_id, &mut extra)?;
+        }
+        let mut spec = params::build_spec(&config.index, &schema, field, &request.field_name, &extra, is_v3)?;
+        spec.index_params.extend(replaces.then(|| (replace::REPLACE.to_owned(), true.to_string())));
+        Ok(index::CreateIndexRequest {
             collection_id: row.id,
             field_id: field.field_id,
             index_name: request.index_name.clone(),
@@ -45,9 +59,7 @@ impl DataCoord {
             is_auto_index: spec.is_auto,
             user_autoindex_metric_type_specified: !spec.metric_is_default,
             ..index::CreateIndexRequest::default()
-        };
-        drop((row, schema));
-        self.create_index_by_id(&ctx.with_message(by_id)).await
+        })
     }
 
     /// Sets or deletes mutable index parameters. The collection must not be loaded. Must run on the leader.

@@ -3,7 +3,7 @@
 //! - `by_name`: RPCs from clients; `by_id`: RPCs from Milvus' proxies;
 //! - `params`, `vector_types`, `rules`, `metric_types`, `scalar`, `json_path`: parameter validation;
 //! - `automatic`: AUTOINDEX, where the server chooses the index; `milvus3`: additions of Milvus 3.0;
-//! - `progress`: build progress; `builds`: finished index builds.
+//! - `progress`: build progress; `builds`: finished index builds; `replace`: requests to replace an index.
 
 mod automatic;
 pub mod builds;
@@ -15,6 +15,7 @@ mod metric_types;
 mod milvus3;
 mod params;
 pub(crate) mod progress;
+mod replace;
 mod rules;
 mod scalar;
 #[cfg(test)]
@@ -24,3 +25,4 @@ mod vector_types;
 pub use automatic::index_problems;
 pub use by_id::to_index_info;
 pub use function_output::function_index;
+pub(crate) use replace::REPLACE;

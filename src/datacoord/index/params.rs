@@ -17,7 +17,7 @@ use super::rules::{ParamMap, invalid_params};
 use super::{automatic, metric_types, milvus3, scalar, vector_types};
 
 /// The key whose value is a JSON object with further parameters.
-const PARAMS: &str = "params";
+pub(super) const PARAMS: &str = "params";
 const OFFSET_CACHE: &str = "indexoffsetcache.enabled";
 /// The usual BM25 constants. Data nodes overwrite the average document length.
 const BM25_DEFAULTS: [(&str, &str); 3] = [("bm25_k1", "1.2"), ("bm25_b", "0.75"), ("bm25_avgdl", "100")];

@@ -41,7 +41,7 @@ impl IndexProgress {
     /// Returns the progress from the state machine's running totals, in which every flushed segment counts.
     pub(crate) fn read(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
         let backfill = read_backfill(view, std::slice::from_ref(index))?;
-        Ok(Self::of_builds(view, index)?.with_backfill(&backfill, index))
+        Self::of_builds(view, index)?.with_backfill(&backfill, index).with_replacement(view, index)
     }
 
     fn of_builds(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
@@ -74,7 +74,19 @@ impl IndexProgress {
             results.push(totals.with_unindexed(unindexed, view, index)?);
         }
         let backfill = read_backfill(view, indexes)?;
-        Ok(results.into_iter().zip(indexes).map(|(progress, index)| progress.with_backfill(&backfill, index)).collect())
+        let complete =
+            |(progress, index): (Self, _)| progress.with_backfill(&backfill, index).with_replacement(view, index);
+        results.into_iter().zip(indexes).map(complete).collect()
+    }
+
+    /// A successor is in progress until it has taken over.
+    fn with_replacement(self, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
+        if index.replaces().is_none() || self.state == IndexState::Failed {
+            return Ok(self);
+        }
+        let wait_reason = view.tasks().replacement(index.collection_id, index.id)?.wait_reason;
+        let fail_reason = if wait_reason.is_empty() { self.fail_reason } else { wait_reason };
+        Ok(IndexProgress { state: IndexState::InProgress, fail_reason, ..self })
     }
 
     /// Clients wait for the index of an added function to learn when all rows can be searched.

@@ -82,6 +82,9 @@ impl<'a> Explainer<'a> {
         };
         Ok(match row.state() {
             IndexState::Finished => None,
+            IndexState::Failed if index.replaces().is_some() => {
+                Some(format!("the build failed, so cancel the replacement: {}", row.fail_reason))
+            }
             IndexState::Failed => {
                 Some(format!("the build failed, so drop the index and create it again: {}", row.fail_reason))
             }
@@ -96,7 +99,7 @@ impl<'a> Explainer<'a> {
         if let Some(reason) = self.why_not_indexable(segment)? {
             return Ok(vec![reason]);
         }
-        let indexes = self.view.indexes(collection.id)?;
+        let indexes = self.view.indexes_with_successors(collection.id)?;
         let schema = collection.decoded_schema()?;
         let mut reasons = Vec::new();
         for field in vector_fields(&schema) {

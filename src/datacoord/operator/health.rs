@@ -146,7 +146,8 @@ fn index_failures(view: &View<'_>) -> io::Result<Vec<DataCoordFinding>> {
     let mut problems = Vec::new();
     for (collection_id, index_id) in view.tasks().failed_indexes()? {
         let Some(collection) = view.collection_by_id(collection_id)? else { continue };
-        let Some(index) = view.indexes(collection_id)?.into_iter().find(|index| index.id == index_id) else { continue };
+        let indexes = view.indexes_with_successors(collection_id)?;
+        let Some(index) = indexes.into_iter().find(|index| index.id == index_id) else { continue };
         let reason = view.tasks().index_totals(collection_id, index_id)?.fail_reason;
         let collection = collection.name;
         let index = index.name;

@@ -22,7 +22,7 @@ use super::segments;
 use crate::collection_snapshot::current_names;
 use crate::index::progress::IndexProgress;
 
-const STATES: [&str; 3] = ["building", "finished", "failed"];
+const STATES: [&str; 4] = ["building", "switching", "finished", "failed"];
 /// Maximum number of segments that are checked to explain one index.
 const SEGMENT_SCAN_LIMIT: usize = 10_000;
 /// Maximum number of distinct causes in one response.
@@ -54,7 +54,7 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListIndexesRespon
 pub(super) fn describe(read: &dyn Read, request: &DescribeIndexRequest) -> Result<DescribeIndexResponse, CallError> {
     let view = View::new(read);
     let collection_id = page::collection_id(&view, &request.db_name, &request.collection)?;
-    let indexes = view.indexes(collection_id)?;
+    let indexes = view.indexes_with_successors(collection_id)?;
     let by_name = indexes.iter().find(|index| index.name == request.index);
     let by_id = || indexes.iter().find(|index| request.index.parse() == Ok(index.id));
     let not_found = || Rejection::IndexNotFound { index: truncate(&request.index).to_owned() };
@@ -64,7 +64,7 @@ pub(super) fn describe(read: &dyn Read, request: &DescribeIndexRequest) -> Resul
     Ok(DescribeIndexResponse { index: Some(to_proto(read, index.clone())?), params, causes, partial })
 }
 
-fn to_proto(read: &dyn Read, row: store::Index) -> io::Result<Index> {
+pub(super) fn to_proto(read: &dyn Read, row: store::Index) -> io::Result<Index> {
     let view = View::new(read);
     let progress = IndexProgress::read(&view, &row)?;
     let flushed = view.tasks().flushed_totals(row.collection_id)?;
@@ -72,8 +72,10 @@ fn to_proto(read: &dyn Read, row: store::Index) -> io::Result<Index> {
     let state = match progress.state {
         IndexState::Finished => "finished",
         IndexState::Failed => "failed",
+        _ if row.is_switching() => "switching",
         _ => "building",
     };
+    let replacement = view.tasks().replacement(row.collection_id, row.id)?;
     let (database, collection) = current_names(&view, row.collection_id, Default::default())?;
     Ok(Index {
         id: row.id,
@@ -82,6 +84,9 @@ fn to_proto(read: &dyn Read, row: store::Index) -> io::Result<Index> {
         collection,
         field_id: row.field_id,
         r#type: row.param(INDEX_TYPE).unwrap_or_default().to_owned(),
+        replaced_id: row.replaces().unwrap_or_default(),
+        copies: replacement.copies,
+        switched_copies: replacement.switched_copies,
         name: row.name,
         state: state.to_owned(),
         rows: progress.total_rows,

@@ -2,7 +2,8 @@
 //!
 //! - `segments`, `indexes`, `compactions`, `imports`, `garbage`: list and describe RPCs; `page`: pagination;
 //! - `causes`: explains segment states; `tasks`: explains task states; `health`: failing and overdue tasks;
-//! - `queue`: lists and cancels tasks; `collection_snapshots`: the collection snapshot service.
+//! - `queue`: lists and cancels tasks; `collection_snapshots`: the collection snapshot service;
+//! - `index_replacement`: begins and cancels the replacement of an index.
 
 mod causes;
 mod collection_snapshots;
@@ -10,6 +11,7 @@ mod compactions;
 mod garbage;
 mod health;
 mod imports;
+mod index_replacement;
 mod indexes;
 mod page;
 pub(crate) mod queue;
@@ -108,6 +110,8 @@ impl OperatorService {
             MethodSpec::local("ListIndexes").unaudited().viewer(),
             MethodSpec::local("DescribeIndex").unaudited().viewer(),
             MethodSpec::write("CreateFieldIndex").operator(),
+            MethodSpec::write("ReplaceIndex").operator(),
+            MethodSpec::write("CancelIndexReplacement").operator(),
             MethodSpec::local("ListCompactions").unaudited().viewer(),
             MethodSpec::local("DescribeCompaction").unaudited().viewer(),
             MethodSpec::write("RunCompaction").operator(),
@@ -163,6 +167,17 @@ impl Data for OperatorService {
         let extra_params = params.into_iter().map(|(key, value)| KeyValuePair { key, value }).collect();
         let index = CreateIndexRequest { base: None, db_name, collection_name, field_name, index_name, extra_params };
         to_grpc(self.0.create_index(&ctx.with_message(index)).await.map(|()| CreateFieldIndexResponse {}))
+    }
+
+    async fn replace_index(&self, request: Request<CreateFieldIndexRequest>) -> RpcResult<Index> {
+        to_grpc(index_replacement::begin(&self.0, &CallContext::from_request(request)?).await)
+    }
+
+    async fn cancel_index_replacement(
+        &self,
+        request: Request<CancelIndexReplacementRequest>,
+    ) -> RpcResult<CancelIndexReplacementResponse> {
+        to_grpc(index_replacement::cancel(&self.0, &CallContext::from_request(request)?).await)
     }
 
     async fn list_compactions(&self, request: Request<ListCompactionsRequest>) -> RpcResult<ListCompactionsResponse> {

@@ -64,7 +64,7 @@ pub(super) fn describe(read: &dyn Read, config: &Config, id: i64) -> Result<Desc
     let view = View::new(read);
     let Some(row) = view.segments().get(id)? else { return describe_discarded(read, id) };
     let files = view.segments().files(id)?;
-    let indexes = view.indexes(row.collection_id)?;
+    let indexes = view.indexes_with_successors(row.collection_id)?;
     let count_binlogs = |groups: &[FieldBinlog]| {
         u32::try_from(groups.iter().map(|group| group.binlogs.len()).sum::<usize>()).unwrap_or(u32::MAX)
     };

@@ -78,7 +78,9 @@ impl TaskInput {
             version: row.schema_version,
             ..row.decoded_schema()?
         };
-        let indexes = view.indexes(task.collection_id)?;
+        let mut indexes = view.indexes_with_successors(task.collection_id)?;
+        let index = indexes.iter().find(|index| index.id == task.index_id).cloned();
+        indexes.retain(|index| index.replaces().is_none());
         let mut resources = Vec::new();
         if config.tasks.file_resources_by_task && !schema.file_resource_ids.is_empty() {
             resources = file_resource::list(read)?.resources;
@@ -86,7 +88,7 @@ impl TaskInput {
         }
         Ok(Some(TaskInput {
             max_bytes: max_segment_bytes(&schema, &indexes, &config.compaction),
-            index: indexes.into_iter().find(|index| index.id == task.index_id),
+            index,
             versions: IndexVersions::read(&view, &config.index)?,
             node_is_v3: view
                 .worker_with_role(task.node, WorkerRole::DataNode)?

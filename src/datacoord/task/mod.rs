@@ -8,6 +8,7 @@
 //!   `sort`, `compact`, `build` or `statistics`;
 //! - `slots`: the slots that a task needs; `versions`: index versions that query nodes can load;
 //! - `index_backfill`: indexes for existing segments; `inspect`, `backlog`: statistics for existing segments;
+//! - `index_replacement`: notices when the successor of an index is built;
 //! - `rules`: commits the settings that the state machine needs; `guard`: safety checks before a task is sent.
 
 mod ages;
@@ -17,6 +18,7 @@ mod compact;
 mod drive;
 mod guard;
 mod index_backfill;
+mod index_replacement;
 mod input;
 mod inspect;
 pub(crate) mod manifests;
@@ -44,7 +46,13 @@ use crate::context::TermContext;
 
 /// Queues and runs tasks while this node is the leader.
 pub(crate) async fn run(ctx: &Arc<TermContext>) {
-    tokio::join!(schedule::run(ctx), index_backfill::run(ctx), inspect::run(ctx), rules::run(ctx));
+    tokio::join!(
+        schedule::run(ctx),
+        index_backfill::run(ctx),
+        index_replacement::run(ctx),
+        inspect::run(ctx),
+        rules::run(ctx)
+    );
 }
 
 async fn wait_for_change(changes: &mut ChangeFeed) {

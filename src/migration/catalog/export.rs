@@ -175,7 +175,11 @@ fn put_aliases(
 }
 
 fn put_indexes(view: &View<'_>, collection_id: i64, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
-    for row in view.indexes(collection_id)? {
+    for row in view.indexes_with_successors(collection_id)? {
+        if row.replaces().is_some() {
+            report.skip("unfinished replacements of indexes, whose old indexes stay");
+            continue;
+        }
         let info = IndexInfo {
             collection_id,
             field_id: row.field_id,

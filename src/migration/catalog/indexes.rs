@@ -45,6 +45,7 @@ impl Importer<'_> {
                 is_auto: info.is_auto_index,
                 created_ts: create_time,
                 updated_ts: create_time,
+                succession: None,
             };
             self.add(&label, Kind::Index(row.clone()))?;
             self.report.count("indexes");

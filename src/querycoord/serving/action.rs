@@ -16,6 +16,7 @@ pub enum LoadCause {
     Initial,
     /// The segment must move off its node.
     Drain,
+    /// The segment moves without need of haste: for balance, or to get another index.
     Balance,
 }
 
@@ -59,7 +60,8 @@ pub enum Action {
     DropIndexes { segment: i64, worker: i64, delegator: i64, indexes: Vec<LoadedIndex> },
     /// Makes a delegator load newer partition statistics. `versions` holds (partition id, version) pairs.
     PartitionStatistics { channel: String, node: i64, replica: i64, versions: Vec<(i64, i64)> },
-    /// Sends a node the collection's index definitions, because `index` was created after the load began.
+    /// Sends a node the collection's index definitions, which have changed since the load began. `index` tells each
+    /// change from the others.
     DefineIndex { node: i64, index: i64 },
     /// Removes a segment from a node. `delegator` is `None` if no search uses the segment.
     Release { segment: i64, channel: String, holder: i64, delegator: Option<i64> },
@@ -180,7 +182,7 @@ impl fmt::Display for Action {
             Action::LoadPart { segment, .. } => write!(f, "load JSON statistics of segment {segment}"),
             Action::DropIndexes { segment, .. } => write!(f, "drop indexes of segment {segment}"),
             Action::PartitionStatistics { channel, .. } => write!(f, "load partition statistics of {channel}"),
-            Action::DefineIndex { index, .. } => write!(f, "define index {index}"),
+            Action::DefineIndex { .. } => write!(f, "define indexes"),
             Action::Release { segment, .. } => write!(f, "release segment {segment}"),
             Action::ReleaseGrowing { segment, .. } => write!(f, "release growing segment {segment}"),
         }?;

@@ -85,6 +85,7 @@ fn reason(assignment: &layout::Assignment) -> String {
         AssignReason::Needed(LoadCause::Drain) => format!("lowest score; it must leave node {from}"),
         AssignReason::Needed(_) => "lowest score".to_owned(),
         AssignReason::Isolated => format!("moves from node {from}, which serves another channel"),
+        AssignReason::Reindexed => format!("moves from node {from}, which cannot replace its index"),
         AssignReason::Balanced { gain, cost } => format!("moves from node {from}: gains {gain:.1}, costs {cost:.1}"),
     }
 }

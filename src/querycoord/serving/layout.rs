@@ -69,6 +69,8 @@ pub enum AssignReason {
     Needed(LoadCause),
     /// The segment moves because its worker is dedicated to another vchannel.
     Isolated,
+    /// The segment moves because its worker cannot replace its vector index.
+    Reindexed,
     /// The segment moves to balance the load.
     Balanced {
         gain: f64,

@@ -2,7 +2,7 @@
 //! (shard leader) serves one vchannel, and *routes* each sealed segment to the *worker* that holds it.
 //!
 //! - `report`, `node_data`: the data that nodes have; `target`: the data that they should have;
-//! - `replica_nodes`: assigns nodes to replicas;
+//! - `replica_nodes`: assigns nodes to replicas; `replacements`: which of two indexes of a field they get;
 //! - `plan`: derives the next actions from these; `layout`: the balance policies; `explain`: describes a plan;
 //! - `action`, `request`, `inherit`: actions and their RPCs; `sources`: reads segments from DataCoord's state;
 //! - `node`: the query node client; `switch`: the fenced RPC that switches a delegator's target;
@@ -26,6 +26,7 @@ mod node;
 mod node_data;
 mod plan;
 mod recovery;
+mod replacements;
 mod replica_nodes;
 mod report;
 mod request;

@@ -13,6 +13,8 @@ pub type IdList = SmallVec<i64, 2>;
 pub struct LoadedIndex {
     pub id: i64,
     pub field: i64,
+    /// False for an index that was not built, so that the node searches the raw data.
+    pub has_files: bool,
 }
 
 /// The indexes and statistics that a node has loaded for a segment.

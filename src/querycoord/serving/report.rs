@@ -89,6 +89,8 @@ struct Index {
     field: i64,
     #[prost(int64, tag = "4")]
     id: i64,
+    #[prost(int64, tag = "8")]
+    bytes: i64,
 }
 
 /// The needed fields of `LeaderView`, with maps decoded as entry lists.
@@ -182,7 +184,8 @@ pub fn decode(bytes: &[u8], since: i64, previous: &ReportSummary) -> Result<Opti
 }
 
 fn parts(indexes: &[IndexEntry], statistics: &[MapKey]) -> LoadedParts {
-    let indexes = indexes.iter().map(|entry| LoadedIndex { id: entry.value.id, field: entry.value.field });
+    let loaded = |index: &Index| LoadedIndex { id: index.id, field: index.field, has_files: index.bytes > 0 };
+    let indexes = indexes.iter().map(|entry| loaded(&entry.value));
     let mut parts =
         LoadedParts { indexes: indexes.collect(), statistics: statistics.iter().map(|field| field.id).collect() };
     parts.indexes.sort_unstable();

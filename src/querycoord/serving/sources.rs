@@ -11,6 +11,8 @@ use roost_state_machine::pb::index;
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::segment::V3;
 
+use super::replacements::Replacements;
+
 /// Returns segment infos with full binlog paths under the object store's root path.
 pub fn segments(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<Vec<SegmentInfo>> {
     let mut infos = segments::segment_infos(view, ids)?;
@@ -49,7 +51,17 @@ pub fn built_indexes(
     Ok(builds::path_infos(view, root, ids)?.into_iter().collect())
 }
 
-/// Returns the definitions of a collection's indexes.
-pub fn indexes(view: &View<'_>, collection_id: i64) -> io::Result<Vec<index::IndexInfo>> {
-    Ok(view.indexes(collection_id)?.into_iter().map(to_index_info).collect())
+/// Returns the definitions that query nodes get, and leaves only the builds that they should load.
+pub fn select_indexes(
+    view: &View<'_>,
+    collection_id: i64,
+    built: &mut BTreeMap<i64, Vec<index::IndexFilePathInfo>>,
+) -> io::Result<Vec<index::IndexInfo>> {
+    let mut indexes = view.indexes_with_successors(collection_id)?;
+    let replacements = Replacements::new(&indexes, &[]);
+    indexes.retain(|index| replacements.is_served(index));
+    for builds in built.values_mut() {
+        replacements.select_builds(builds, |id| indexes.iter().any(|index| index.id == id));
+    }
+    Ok(indexes.into_iter().map(to_index_info).collect())
 }

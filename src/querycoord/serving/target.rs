@@ -12,6 +12,7 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::data::segment::is_seekable;
 
 use super::node_data::{Distribution, IdList, LoadedIndex, LoadedParts};
+use super::replacements::Replacements;
 
 #[derive(Clone, Debug)]
 pub struct QueryTarget {
@@ -20,9 +21,10 @@ pub struct QueryTarget {
     pub channels: BTreeMap<String, TargetChannel>,
     /// The loaded partitions, ascending.
     pub partitions: Vec<i64>,
-    /// The ids of the collection's indexes.
+    /// The ids of the indexes that query nodes get.
     pub indexes: Vec<i64>,
-    /// The newest vector index that was created after the load began.
+    pub replacements: Replacements,
+    /// A number that changes with the definitions of the vector indexes, if nodes may have older ones.
     pub late_index: Option<i64>,
     pub vector_fields: IdList,
     /// The load's creation time in Unix nanoseconds. All actions of this load have greater versions.
@@ -48,9 +50,9 @@ pub struct TargetSegment {
     pub rows: i64,
     /// The estimated memory on a query node: all fields and indexes, without the vectors that an index replaces.
     pub bytes: i64,
-    /// The segment's indexes that have files. `is_indexed` says whether all of its index builds have finished.
+    /// The segment's indexes that have files, and those whose builds have not finished.
     pub indexes: IdList,
-    pub is_indexed: bool,
+    pub unbuilt: IdList,
     /// The loaded JSON fields that have statistics.
     pub statistics: IdList,
 }
@@ -111,6 +113,7 @@ impl QueryTarget {
             channels,
             partitions,
             indexes: Vec::new(),
+            replacements: Replacements::default(),
             late_index: None,
             vector_fields: IdList::new(),
             load_started: 0,
@@ -131,15 +134,15 @@ impl QueryTarget {
         for (name, channel) in &mut self.channels {
             let old = old.filter(|old| old.indexes == indexes).and_then(|old| old.channels.get(name));
             for (segment, sealed) in &mut channel.sealed {
-                sealed.is_indexed = true;
-                if let Some(cached) = old.and_then(|old| old.sealed.get(segment)).filter(|cached| cached.is_indexed) {
+                let cached = old.and_then(|old| old.sealed.get(segment));
+                if let Some(cached) = cached.filter(|cached| cached.unbuilt.is_empty()) {
                     sealed.indexes.clone_from(&cached.indexes);
                     sealed.bytes = cached.bytes;
                     continue;
                 }
                 for (index, vector_bytes) in indexes.iter().zip(vector_bytes) {
                     let built = read(*segment, *index)?.filter(|built| built.state() == IndexState::Finished);
-                    sealed.is_indexed &= built.is_some();
+                    sealed.unbuilt.extend(built.is_none().then_some(*index));
                     if let Some(built) = built.filter(|built| !built.files.is_empty()) {
                         sealed.indexes.push(*index);
                         let rest = sealed.bytes.saturating_sub(sealed.rows.saturating_mul(*vector_bytes)).max(0);
@@ -192,9 +195,11 @@ impl QueryTarget {
     }
 
     /// An unknown index with a greater id than all known ones does not count, as it may be newer than the target.
+    /// Nor does a replaced one, with which searches still work.
     pub fn has_dropped_vector_index(&self, parts: &LoadedParts) -> bool {
         let vector_indexes = parts.indexes.iter().filter(|index| self.vector_fields.contains(&index.field));
-        let mut unknown = vector_indexes.filter(|index| !self.indexes.contains(&index.id));
+        let unknown = vector_indexes.filter(|index| !self.indexes.contains(&index.id));
+        let mut unknown = unknown.filter(|index| self.replacements.replacement_of(index).is_none());
         unknown.any(|index| self.indexes.iter().any(|id| *id > index.id))
     }
 

@@ -74,6 +74,7 @@
 //! | 0x50 | channel use           | pchannel number u16         | `ChannelUse`     |
 //! | 0x51 | channel order         |                             | `ChannelOrder`   |
 //! | 0x52 | channel by use        | vchannels u64, number u16   | `Present`        |
+//! | 0x53 | index replacement     | collection, new index i64   | `IndexReplacement` |
 //! | 0x60 | key space             |                             | `KeySpace`       |
 //! | 0x61 | lease                 | id i64                      | `Lease`          |
 //! | 0x62 | lease's key           | lease i64, key bytes        | `Present`        |
@@ -211,6 +212,7 @@ pub use catalog::collection::{closing, undrop};
 pub use catalog::database::max_collections;
 pub use catalog::database::{AlterDatabase, CreateDatabase, DropDatabase};
 pub use catalog::file_resource::FileResourceCommand;
+pub use catalog::index::{AdvanceReplacement, ReplaceIndex, ReplacementStep, SUCCESSOR_SUFFIX};
 pub use catalog::index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
 pub use catalog::partition::{CreatePartition, DropPartition};
 pub use catalog::property::AlterCollectionProperties;

@@ -67,6 +67,12 @@ function actions(one) {
   return [compact, one.load_percent === null ? loadButton(one) : releaseButton(one)];
 }
 
+/** While a replacement is switching, its loaded copies count. @param {Index} one */
+function indexedShare(one) {
+  if (one.state === "switching") return one.copies ? one.switched_copies / one.copies : 0;
+  return one.segments ? one.indexed_segments / one.segments : 1;
+}
+
 /** @param {Index[]} indexes @param {import("../widgets.js").Column<Index>[]} first Columns before the usual ones. */
 export function indexTable(indexes, ...first) {
   /** @type {Record<string, Tone>} */
@@ -75,7 +81,7 @@ export function indexTable(indexes, ...first) {
     ...first,
     ["Index", (one) => [h("b", {}, one.name), detail(one.type)]],
     ["State", (one) => pill(tones[one.state] ?? "warn", sentence(one.state))],
-    ["Segments", (one) => progress(one.segments ? one.indexed_segments / one.segments : 1)],
+    ["Segments", (one) => progress(indexedShare(one))],
     ["Last error", (one) => failure(one.reason) ?? "–", "wide"],
   ]);
 }

@@ -58,6 +58,7 @@ impl ControlLoop<'_> {
             return Ok(());
         }
         self.submit_maintenance(id, target.version, &plan.maintenance);
+        self.record_replacements(id, &target, &plan)?;
         if plan.lost_route {
             self.reissue_target(id, &target);
         }
@@ -94,6 +95,7 @@ impl ControlLoop<'_> {
         let failure = plan.stuck.clone().or_else(|| self.tracker.persistent_error(id));
         let time_ms = self.task.clock.wall_ms();
         self.recoveries.observe(id, |node| plan.can_serve_without(node), failure.as_ref(), time_ms);
+        let failure = failure.or_else(|| plan.stuck_replacement.clone());
         let Some(state) = self.state.get_mut(&id) else { return };
         let aborted = &meta.recorded.failure;
         state.health = CollectionHealth {

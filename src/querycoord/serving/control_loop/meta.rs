@@ -13,6 +13,7 @@ use roost_state_machine::state::catalog::vector::{vector_bytes, vector_fields};
 use roost_state_machine::state::{View, idle_timeout, physical_ms};
 
 use super::super::node_data::Distribution;
+use super::super::replacements::Replacements;
 use super::super::target::QueryTarget;
 
 pub(super) struct CollectionMeta {
@@ -72,11 +73,14 @@ impl CollectionMeta {
         let recovery = recovery_info_since(view, id, &[], old.map_or(now_ms, |old| old.read_ms.min(now_ms)))?;
         let Some(mut new) = QueryTarget::from_recovery(recovery, partitions, 0) else { return Ok(None) };
         new.read_ms = now_ms;
-        let indexes = view.indexes(id)?;
-        let vector_indexes = indexes.iter().filter(|index| self.vector_fields.contains_key(&index.field_id));
-        new.late_index =
-            vector_indexes.filter(|index| index.created_ts > self.load.created_ts).map(|index| index.id).max();
         new.vector_fields = self.vector_fields.keys().copied().collect();
+        let mut indexes = view.indexes_with_successors(id)?;
+        new.replacements = Replacements::new(&indexes, &new.vector_fields);
+        indexes.retain(|index| new.replacements.is_served(index));
+        let vector_indexes = indexes.iter().filter(|index| self.vector_fields.contains_key(&index.field_id));
+        let late = vector_indexes.filter(|index| index.created_ts > self.load.created_ts || index.succession.is_some());
+        // The sum grows with each change, whichever field has the greatest id.
+        new.late_index = late.map(|index| index.succession_or_own().last_id).reduce(i64::wrapping_add);
         new.load_started = self.load_started();
         let vector_bytes =
             Vec::from_iter(indexes.iter().map(|index| self.vector_fields.get(&index.field_id).copied().unwrap_or(0)));

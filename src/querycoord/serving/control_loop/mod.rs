@@ -8,7 +8,8 @@
 //! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment;
 //! - `faults`: node faults inferred from failed actions, and why a collection is waiting;
 //! - `events`: what a committed change invalidates; `imports`: completed imports;
-//! - `idle`: collections that nobody searches; `memory`: query nodes that are full.
+//! - `idle`: collections that nobody searches; `memory`: query nodes that are full;
+//! - `replacement`: the progress of a replaced index.
 
 mod actions;
 mod adopt;
@@ -27,6 +28,7 @@ mod operator;
 mod pacer;
 mod queue;
 mod record;
+mod replacement;
 mod restarts;
 mod stalled;
 mod state;

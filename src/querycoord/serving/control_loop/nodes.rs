@@ -9,6 +9,7 @@ use litemap::LiteMap;
 use roost_config::SegmentPolicy;
 use roost_milvus::nodes::exit::wait_for_exit;
 use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::cluster::worker::is_milvus3;
 use roost_state_machine::state::serving::PlaceNodes;
 use roost_state_machine::state::{Event, group_label};
 
@@ -274,6 +275,7 @@ impl ControlLoop<'_> {
             let view = QueryNodeView {
                 is_worker: !node.worker.is_embedded(),
                 is_streamer: node.worker.can_be_delegator(),
+                can_reopen: is_milvus3(&node.worker.version),
                 leaving: node.worker.draining || node.is_unresponsive,
                 unresponsive: node.is_unresponsive,
                 avoided: node.worker.frozen || !node.has_reported,

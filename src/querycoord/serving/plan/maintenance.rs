@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::super::action::{Action, MissingPart};
 use super::super::node_data::{DelegatorDist, IdList};
+use super::super::replacements::IndexSwitch;
 use super::super::target::{TargetChannel, TargetSegment};
 use super::{Planner, ReplicaShard};
 
@@ -15,6 +16,13 @@ impl Planner<'_> {
     pub(super) fn update_copy(&mut self, shard: ReplicaShard<'_>, sealed: &TargetSegment, pos: usize) {
         let Some(delegator) = shard.loader.map(|loader| loader.node) else { return };
         let copy = &self.input.dist.copies[pos];
+        let replacements = &self.input.target.replacements;
+        let awaits_successor =
+            |switch: &IndexSwitch| copy.parts.has_index(switch.old) && sealed.unbuilt.contains(&switch.new);
+        // An outdated copy gets everything with its new vector index. An old index stays until the new one is built.
+        if replacements.is_outdated(&copy.parts) || replacements.switches.iter().any(awaits_successor) {
+            return;
+        }
         let segment = copy.segment;
         let worker = copy.node;
         let replica = shard.nodes.replica;

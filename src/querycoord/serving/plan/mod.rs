@@ -6,6 +6,7 @@
 //!
 //! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed;
 //! - `maintenance`: indexes and statistics of loaded data; `leftovers`: data of a previous load;
+//! - `replacement`: copies whose vector index has been replaced;
 //! - `unhealthy`: replicas that cannot reach the target; `outdated`: delegators that proxies must not use.
 
 mod channels;
@@ -13,6 +14,7 @@ mod leftovers;
 mod maintenance;
 mod outdated;
 mod release;
+mod replacement;
 mod segments;
 mod unhealthy;
 
@@ -39,6 +41,8 @@ pub struct QueryNodeView {
     pub is_worker: bool,
     /// Whether the node runs in a streaming node and may be a delegator.
     pub is_streamer: bool,
+    /// Whether the node can swap the vector index of a loaded segment, as Milvus 3.0 can.
+    pub can_reopen: bool,
     /// Whether the node is draining or unresponsive, so that other nodes take over its data.
     pub leaving: bool,
     /// An unresponsive node is sent no actions, not even to release data.
@@ -142,6 +146,8 @@ pub struct LoadPlan {
     pub serving_replicas: usize,
     /// Why part of the target cannot be assigned to any node.
     pub stuck: Option<String>,
+    /// Why a copy cannot get the index that replaces its own.
+    pub stuck_replacement: Option<String>,
     /// For each replica, its delegators as (vchannel, node, serviceable).
     pub delegators: Vec<Vec<(String, i64, bool)>>,
     /// The oldest target version among `delegators`.
@@ -259,7 +265,8 @@ fn plan_current(input: &PlanInput<'_>) -> LoadPlan {
         recorded.target_version
     });
     for (shards, mut layout) in replicas {
-        if input.may_balance && planner.plan.settled {
+        let is_replacing = planner.update_outdated_copies(&shards, &mut layout);
+        if input.may_balance && planner.plan.settled && !is_replacing {
             let moves_channels = input.settings.auto_balance_channels && planner.colocate_with_wal(&shards);
             if !moves_channels {
                 planner.balance(&shards, &mut layout);

@@ -109,7 +109,7 @@ impl Planner<'_> {
         self.input.dist.position(segment, node).inspect(|pos| self.used[*pos] = true)
     }
 
-    fn is_allowed(&self, shard: ReplicaShard<'_>, segment: i64, node: i64) -> bool {
+    pub(super) fn is_allowed(&self, shard: ReplicaShard<'_>, segment: i64, node: i64) -> bool {
         self.pin_allows(self.input.pins.segments.get(&(shard.nodes.replica, segment)), &shard.nodes.workers, node)
     }
 
@@ -244,6 +244,6 @@ impl Planner<'_> {
 
 /// Returns the workers to which delegators route a segment. The segment must not be loaded on them, because a Milvus
 /// delegator does not forward earlier deletes to a worker that it already routes to.
-fn routes<'d>(dist: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d DelegatorDist)> {
+pub(super) fn routes<'d>(dist: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d DelegatorDist)> {
     dist.delegators_of(channel).filter_map(|d| Some((*d.shard.routes.get(&segment)?, d))).collect()
 }

@@ -99,16 +99,17 @@ impl<'t> RpcBuilder<'t> {
         };
         let segment_ids: Vec<i64> = actions.iter().filter_map(Action::segment_to_load).collect();
         let segments = sources::segments(view, &segment_ids, root_path)?;
+        let mut built_indexes = sources::built_indexes(view, &segment_ids, root_path)?;
         Ok(RpcBuilder {
             target,
             collection_id: row.id,
             schema,
             meta,
-            indexes: sources::indexes(view, row.id)?,
+            indexes: sources::select_indexes(view, row.id, &mut built_indexes)?,
             groups: load.replicas.iter().map(|r| (r.id, r.resource_group.clone())).collect(),
             root_path,
             segments: segments.into_iter().map(|info| (info.id, info)).collect(),
-            built_indexes: sources::built_indexes(view, &segment_ids, root_path)?,
+            built_indexes,
             priorities,
         })
     }

@@ -12,7 +12,7 @@ fn step_text(world: &mut World) -> String {
 fn a_copy_with_a_dropped_vector_index_is_loaded_again() {
     let mut world = loaded();
     world.patch_target = |target| target.indexes = vec![8];
-    parts(&mut world).indexes.push(LoadedIndex { id: 9, field: 101 });
+    parts(&mut world).indexes.push(LoadedIndex { id: 9, field: 101, has_files: true });
     assert_eq!(step_text(&mut world), "", "this index is newer than the target");
     assert_eq!(world.last_plan.maintenance, []);
     parts(&mut world).indexes[0].id = 7;

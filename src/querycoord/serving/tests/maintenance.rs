@@ -36,12 +36,12 @@ fn with_index_and_statistics(target: &mut QueryTarget) {
 fn a_dropped_index_leaves_before_its_successor_is_loaded() {
     let mut world = loaded();
     world.patch_target = with_index_and_statistics;
-    parts(&mut world).indexes.push(LoadedIndex { id: 7, field: 102 });
+    parts(&mut world).indexes.push(LoadedIndex { id: 7, field: 102, has_files: true });
     let statistics = "load JSON statistics of segment 101 on node 2";
     assert_eq!(maintenance(&mut world), ["drop indexes of segment 101 on node 2", statistics]);
     parts(&mut world).indexes.clear();
     assert_eq!(maintenance(&mut world), ["load indexes of segment 101 on node 2", statistics]);
-    parts(&mut world).indexes.push(LoadedIndex { id: 8, field: 102 });
+    parts(&mut world).indexes.push(LoadedIndex { id: 8, field: 102, has_files: true });
     assert_eq!(maintenance(&mut world), [statistics]);
     parts(&mut world).statistics.push(103);
     assert_eq!(maintenance(&mut world), [""; 0]);

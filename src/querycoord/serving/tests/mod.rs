@@ -15,6 +15,7 @@ mod node;
 mod over_sockets;
 mod policies;
 mod progress;
+mod replacement;
 mod settings;
 mod steady;
 mod wake;

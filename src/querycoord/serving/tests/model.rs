@@ -228,6 +228,7 @@ impl World {
             channels,
             partitions: self.partitions.clone(),
             indexes: Vec::new(),
+            replacements: Default::default(),
             late_index: None,
             vector_fields: [101].as_slice().into(),
             load_started: 0,

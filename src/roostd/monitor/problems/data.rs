@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use roost_config::StorageKind;
 use roost_datacoord::{DataCoordFinding, RejectedSave, StoreFault, task_name};
 use roost_platform::objects::sample;
-use roost_state_machine::pb::store::TaskFailure;
+use roost_state_machine::pb::store::{self, TaskFailure};
 use roost_state_machine::state::catalog::name::QualifiedName;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 use roost_state_machine::state::data::segment::collection_of;
@@ -208,20 +208,29 @@ impl Diagnosis<'_> {
 
     fn failed_index(&self, collection_id: i64, index_id: i64, reason: &str) -> Option<ProblemDraft> {
         let failures = self.view.tasks().index_failures(collection_id, index_id, 1).unwrap_or_default();
+        let remedy = match self.index(collection_id, index_id)?.replaces() {
+            Some(_) => "Remove the cause of this error. Then cancel the replacement and begin it again.",
+            None => "Remove the cause of this error. Then drop the index and create it again: Roost does not retry.",
+        };
         let draft = self
             .index_problem(collection_id, index_id, "has failed permanently")?
             .cause(format!("A data node has given up segment {}", with_period(reason)))
-            .remedy("Remove the cause of this error. Then drop the index and create it again: Roost does not retry.");
+            .remedy(remedy);
         Some(draft.since(failures.first().map(|failure| failure.at_ms)))
+    }
+
+    fn index(&self, collection_id: i64, index_id: i64) -> Option<store::Index> {
+        self.view.indexes_with_successors(collection_id).ok()?.into_iter().find(|index| index.id == index_id)
     }
 
     fn index_problem(&self, collection_id: i64, index_id: i64, status: &str) -> Option<ProblemDraft> {
         let (database, collection) = self.collection_name(collection_id)?;
-        let index = self.view.indexes(collection_id).ok()?.into_iter().find(|index| index.id == index_id)?;
+        let index = self.index(collection_id, index_id)?;
+        let effect = if index.replaces().is_some() { "the old index stays" } else { "rows stay unindexed" };
         let name = QualifiedName::new(&database, &collection);
         let kind = index.param(INDEX_TYPE).unwrap_or("AUTOINDEX");
         let draft = degraded(INDEX_FAILING, format!("{name}/{}", index.name))
-            .title(format!("The {kind} index {} of collection {name} {status}, so rows stay unindexed", index.name))
+            .title(format!("The {kind} index {} of collection {name} {status}, so {effect}", index.name))
             .collection(&database, &collection);
         Some(draft.collection_command("index explain", &[&index.name]))
     }

@@ -1,6 +1,6 @@
 //! Consistency checks for databases, collections, partitions, aliases, indexes, loads and resource groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::checker::{Checker, count_rows, index_entry};
 use crate::pb::store::{self, Collection, CollectionState, Reference};
@@ -10,6 +10,7 @@ use crate::state::{ChannelNames, DEFAULT_DATABASE_ID, closing};
 pub(super) fn check(checker: &mut Checker<'_>) {
     check_names(checker);
     check_collections(checker);
+    check_successors(checker);
     check_aliases(checker);
     check_totals(checker);
     check_channel_usage(checker);
@@ -47,6 +48,23 @@ fn check_collections(checker: &mut Checker<'_>) {
     });
     checker.for_each(&PARTITIONS, |row, (collection, _), _| row.require_key(&COLLECTIONS, collection));
     checker.for_each(&INDEXES, |row, (collection, _), _| row.require_key(&COLLECTIONS, collection));
+}
+
+fn check_successors(checker: &mut Checker<'_>) {
+    let mut replaced = BTreeSet::new();
+    checker.for_each(&INDEXES, |row, key, index| {
+        let Some(old_id) = index.replaces() else { return Ok(()) };
+        row.require(replaced.insert(old_id), "another index replaces the same one");
+        let fits = |old: store::Index| old.field_id == index.field_id && old.replaces().is_none();
+        let old = row.require_get(&INDEXES, &(key.0, old_id))?;
+        row.require(old.is_none_or(fits), "it replaces a successor, or the index of another field");
+        row.require_key(&INDEX_REPLACEMENTS, key)
+    });
+    checker.for_each(&INDEX_REPLACEMENTS, |row, key, _| {
+        let index = row.require_get(&INDEXES, key)?;
+        row.require(index.is_none_or(|index| index.replaces().is_some()), "its index replaces none");
+        Ok(())
+    });
 }
 
 fn check_aliases(checker: &mut Checker<'_>) {

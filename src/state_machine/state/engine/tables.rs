@@ -71,6 +71,8 @@ pub const CHANNELS_BY_USAGE: Table<(u64, u16), store::Present> = Table::new(0x52
 
 /// Keyed by collection id, index id.
 pub const INDEXES: Table<(i64, i64), store::Index> = Table::new(0x80, "index");
+/// Keyed by collection id and the id of the new index.
+pub const INDEX_REPLACEMENTS: Table<(i64, i64), store::IndexReplacement> = Table::new(0x53, "index replacement");
 /// Keyed by collection id.
 pub const LOADS: Table<i64, store::Load> = Table::new(0x90, "load");
 /// What query nodes serve: the current target, delegators and load progress. Keyed by collection id.

@@ -203,9 +203,19 @@ impl<'a> View<'a> {
         PARTITIONS.rows(self.as_ref(), &row.id, None, row.partitions as usize)
     }
 
-    /// Returns all indexes of a collection in id order.
+    /// Returns the indexes of a collection in id order, without those that are going to replace one.
     pub fn indexes(&self, collection_id: i64) -> io::Result<Vec<store::Index>> {
         index::list(self.as_ref(), collection_id)
+    }
+
+    pub fn indexes_with_successors(&self, collection_id: i64) -> io::Result<Vec<store::Index>> {
+        index::list_with_successors(self.as_ref(), collection_id)
+    }
+
+    /// Whether query nodes should hold the collection now. Without any streaming node, Roost is only a catalog.
+    pub fn is_on_query_nodes(&self, collection_id: i64) -> io::Result<bool> {
+        let is_loaded = self.load(collection_id)?.is_some();
+        Ok(is_loaded && !self.serving(collection_id)?.is_idle() && self.streaming()?.ever_enabled)
     }
 
     /// Returns how the collection is loaded, or `None` if it is not loaded.

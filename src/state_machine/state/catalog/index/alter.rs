@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Altered;
+use super::rows::successor_of;
+use super::{Altered, replace};
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
@@ -47,6 +48,9 @@ impl Apply for AlterIndex {
         let Some(mut index) = INDEXES.get(ctx.txn, &key)? else {
             return Err(Rejection::IndexNotFound { index: self.name.clone() }.into());
         };
+        if successor_of(ctx.txn, &index)?.is_some() {
+            return Err(replace::in_progress(&index).into());
+        }
         let user_params = property::apply_changes(&index.user_params, &self.set, &self.delete, ctx.rules)?;
         let index_params = property::apply_changes(&index.index_params, &self.set, &self.delete, ctx.rules)?;
         let changed = user_params != index.user_params || index_params != index.index_params;

@@ -58,7 +58,7 @@ impl Apply for CreateIndex {
         let existing = list(ctx.txn, collection.id)?;
         let new = self.build_row(&existing, ctx.rules)?;
         for index in &existing {
-            let same_target = index.field_id == new.field_id && index.json_path() == new.json_path();
+            let same_target = index.has_same_target(&new);
             if index.name == new.name {
                 if same_target && self.is_same(index, &new, ctx.rules) {
                     return Ok(Created { index_id: index.id, existed: true });
@@ -100,7 +100,7 @@ impl fmt::Display for CreateIndex {
 
 impl CreateIndex {
     /// Returns the requested row, without its id.
-    fn build_row(&self, existing: &[store::Index], rules: Rules) -> Result<store::Index, Rejection> {
+    pub(super) fn build_row(&self, existing: &[store::Index], rules: Rules) -> Result<store::Index, Rejection> {
         let mut index = store::Index {
             collection_id: self.collection_id,
             field_id: self.field_id,

@@ -5,20 +5,21 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Dropped;
-use super::rows::{list, remove};
+use super::replace;
+use super::rows::{drop_with_successor, list_with_successors};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::name;
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{collection, schema};
 use crate::state::engine::tables::LOADS;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Idempotent: dropping a missing index succeeds. The collection must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DropIndex {
     pub collection_id: i64,
-    /// Empty means the collection's only index.
+    /// Empty means the collection's only index. The name of a successor cancels its replacement.
     pub name: String,
 }
 
@@ -32,8 +33,13 @@ impl Apply for DropIndex {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Dropped, ApplyError> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
-        let mut matching = list(ctx.txn, collection.id)?;
-        matching.retain(|index| self.name.is_empty() || index.name == self.name);
+        let mut matching = list_with_successors(ctx.txn, collection.id)?;
+        let successor = matching.iter().find(|index| index.replaces().is_some() && index.name == self.name).cloned();
+        matching.retain(|index| index.replaces().is_none() && (self.name.is_empty() || index.name == self.name));
+        if let Some(successor) = successor {
+            replace::cancel(ctx, &successor)?;
+            return Ok(Dropped { index_id: Some(successor.id) });
+        }
         let Some(index) = matching.first() else { return Ok(Dropped { index_id: None }) };
         let ambiguous = matching.len() > 1;
         if ambiguous && !ctx.rules.index_errors_match_milvus() {
@@ -48,8 +54,7 @@ impl Apply for DropIndex {
         if ambiguous {
             return Err(Rejection::IndexAmbiguous { index: self.name.clone() }.into());
         }
-        remove(ctx.txn, (collection.id, index.id))?;
-        ctx.events.push(Event::IndexDropped { collection_id: collection.id, index_id: index.id });
+        drop_with_successor(ctx, index)?;
         Ok(Dropped { index_id: Some(index.id) })
     }
 }

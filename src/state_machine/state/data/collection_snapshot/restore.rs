@@ -158,7 +158,8 @@ impl RestoreSnapshot {
         for old in indexes {
             let id = id::alloc(ctx, 1)?;
             new_ids.insert(old.id, id);
-            let new = store::Index { id, collection_id, created_ts: self.ts, updated_ts: self.ts, ..old };
+            let new =
+                store::Index { id, collection_id, created_ts: self.ts, updated_ts: self.ts, succession: None, ..old };
             INDEXES.put(ctx.txn, &(collection_id, id), &new);
             ctx.events.push(Event::IndexCreated { collection_id, index_id: id });
         }

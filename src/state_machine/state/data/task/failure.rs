@@ -25,7 +25,7 @@ impl fmt::Display for store::TaskFailure {
 }
 
 /// Returns a node's reason as one line of limited length.
-pub(crate) fn truncate_reason(reason: &str) -> String {
+pub fn truncate_reason(reason: &str) -> String {
     reason.chars().take(MAX_REASON_CHARS).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn on_index_created(
 }
 
 /// Returns up to `limit` flushed segments of a vchannel, after the id `after`.
-fn flushed_ids(read: &dyn Read, vchannel: &str, after: i64, limit: usize) -> io::Result<Vec<i64>> {
+pub(super) fn flushed_ids(read: &dyn Read, vchannel: &str, after: i64, limit: usize) -> io::Result<Vec<i64>> {
     let name = KeyName::from(vchannel.to_owned());
     let state = state_key(SegmentState::Flushed);
     let last = (name.clone(), (state, after));

@@ -15,6 +15,11 @@ const MAX_SIM: &str = "MAX_SIM";
 /// The size of the length field that each vector array has in memory.
 const LENGTH_BYTES: i64 = 4;
 
+/// Whether indexes of this type are never built.
+pub fn has_no_files(index_type: &str) -> bool {
+    FLAT_TYPES.contains(&index_type)
+}
+
 /// A segment and an index that might be built for it.
 pub(crate) struct IndexCandidate<'a> {
     pub segment: &'a store::Segment,
@@ -31,7 +36,7 @@ impl IndexCandidate<'_> {
         }
         let values = if rules.counts_vectors() { self.value_count() } else { upgrade::task::rows_without_nulls(self) };
         let index_type = self.index.param(INDEX_TYPE).unwrap_or_default();
-        values >= min_rows && !FLAT_TYPES.contains(&index_type)
+        values >= min_rows && !has_no_files(index_type)
     }
 
     fn awaits_backfill(&self) -> bool {

@@ -31,7 +31,7 @@ pub(crate) fn enqueue_next(ctx: &mut CommandContext<'_, '_>, segment: &store::Se
     let Some(collection) = COLLECTIONS.get(ctx.txn, &segment.collection_id)? else { return Ok(()) };
     let files = SEGMENT_FILES.get_or_default(ctx.txn, &segment.id)?;
     let schema = collection.decoded_schema()?;
-    for index in index::list(ctx.txn, segment.collection_id)? {
+    for index in index::list_with_successors(ctx.txn, segment.collection_id)? {
         ensure_index(ctx, &IndexCandidate { segment, files: &files, schema: &schema, index: &index })?;
     }
     for kind in missing_statistics_at(ctx.rules, &schema, &files) {

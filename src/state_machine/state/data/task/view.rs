@@ -7,14 +7,17 @@ use roost_machine::kv::Read;
 use super::coverage::IndexCoverage;
 use super::function_outputs::FunctionOutputs;
 use super::rules::TaskRules;
+use super::start_index::flushed_ids;
 use super::totals::segment_indexes;
+use super::trigger::has_flushed_rows;
 use super::{exclusion, failure, queue};
+use crate::pb::common::IndexState;
 use crate::pb::store::{self, TaskKind};
 use crate::state::View;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{
-    CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
-    SEGMENT_TASKS, TASK_FAILURES, TASK_QUEUE, TASKS,
+    CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_REPLACEMENTS, INDEX_TOTALS, PARTITION_STATS,
+    SEGMENT_INDEXES, SEGMENT_TASKS, SEGMENTS, TASK_FAILURES, TASK_QUEUE, TASKS,
 };
 
 #[derive(Clone, Copy)]
@@ -142,6 +145,25 @@ impl<'a> TaskView<'a> {
     pub fn collection_compactions(&self, collection_id: i64) -> io::Result<Vec<store::Compaction>> {
         let rows = COMPACTIONS.page(self.read, &(), None, usize::MAX)?.into_iter().map(|(_, row)| row);
         Ok(rows.filter(|row| row.collection_id == collection_id).collect())
+    }
+
+    /// Returns (collection id, index id) of the indexes that are going to replace another one.
+    pub fn successors(&self) -> io::Result<Vec<(i64, i64)>> {
+        let page = INDEX_REPLACEMENTS.page(self.read, &(), None, usize::MAX)?;
+        Ok(page.into_iter().map(|(key, _)| key).collect())
+    }
+
+    pub fn replacement(&self, collection_id: i64, successor_id: i64) -> io::Result<store::IndexReplacement> {
+        INDEX_REPLACEMENTS.get_or_default(self.read, &(collection_id, successor_id))
+    }
+
+    /// Returns the flushed segment of a vchannel that follows the id `after`, and whether it waits for this index. An
+    /// unsorted one does not: its sorted successor gets the indexes.
+    pub fn next_flushed(&self, vchannel: &str, after: i64, index_id: i64) -> io::Result<Option<(i64, bool)>> {
+        let Some(id) = flushed_ids(self.read, vchannel, after, 1)?.pop() else { return Ok(None) };
+        let segment = SEGMENTS.require(self.read, &id)?;
+        let is_built = self.index(id, index_id)?.is_some_and(|build| build.state() == IndexState::Finished);
+        Ok(Some((id, segment.sorted && has_flushed_rows(&segment) && !is_built)))
     }
 
     /// Returns (collection id, index id) of up to `limit` indexes whose backfill is unfinished.

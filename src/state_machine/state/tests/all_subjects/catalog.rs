@@ -122,6 +122,22 @@ pub fn parts(picker: &mut Picker<'_>) -> Option<Command> {
     })
 }
 
+/// Replacements of indexes: their beginnings, steps and cancellations.
+pub fn replacements(picker: &mut Picker<'_>) -> Option<Command> {
+    let ((collection_id, index_id), row) = picker.row(&INDEXES)?;
+    let switching = ReplacementStep::Switching { copies: 2, switched_copies: 1, wait_reason: "r".into() };
+    let step = picker.pick(&[ReplacementStep::Cut, ReplacementStep::Built, switching, ReplacementStep::Switched])?;
+    Some(match picker.below(12) {
+        0 => DropIndex { collection_id, name: row.name }.into(),
+        1..=4 => {
+            let mut index = CreateIndex { ts: picker.ts, ..index_command(collection_id, row.field_id, "") };
+            index.index_params.push(("M".into(), picker.name(&["8", "16", "32"])));
+            ReplaceIndex { index: Box::new(index) }.into()
+        }
+        _ => AdvanceReplacement { collection_id, index_id, step }.into(),
+    })
+}
+
 pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
     let collection_id = picker.collection()?.id;
     let ts = picker.ts;

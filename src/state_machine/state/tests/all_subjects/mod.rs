@@ -22,7 +22,7 @@ use crate::state::*;
 type Generator = fn(&mut Picker<'_>) -> Option<Command>;
 
 /// ((generator, mean burst length), weight). Bursts from one generator let long chains of commands complete.
-const GENERATORS: [((Generator, u32), u32); 19] = [
+const GENERATORS: [((Generator, u32), u32); 20] = [
     ((catalog::databases_and_collections, 5), 4),
     ((catalog::dropped_collections, 12), 2),
     ((catalog::parts, 5), 4),
@@ -42,6 +42,7 @@ const GENERATORS: [((Generator, u32), u32); 19] = [
     ((cluster::settings, 3), 1),
     ((cluster::operators, 3), 1),
     ((collection_snapshots::any, 14), 3),
+    ((catalog::replacements, 6), 2),
 ];
 
 /// Runs the commands of one seed. Returns the names of the accepted commands that changed their subsystem's rows.
@@ -55,8 +56,12 @@ fn run(seed: u64, steps: u64, apply_version: u32) -> BTreeSet<&'static str> {
     let (mut subject, mut turn) = GENERATORS[0].0;
     let mut now_ms = START_MS;
     let mut request = request(0);
-    // The remaining generators need apply version 10.
-    let generators = if apply_version < 10 { &GENERATORS[..17] } else { &GENERATORS[..] };
+    // The last generators need newer apply versions.
+    let generators = match apply_version {
+        ..10 => &GENERATORS[..17],
+        10..13 => &GENERATORS[..19],
+        _ => &GENERATORS[..],
+    };
     for step in 0..steps {
         let mut picker = Picker::new(&mut random, &world, TS + (step << LOGICAL_BITS));
         if picker.one_in(turn) {
@@ -98,7 +103,7 @@ const REQUIRED_COMMANDS: &str = "\
     grant drop_role sweep_grants etcd_put etcd_revoke_lease register_worker assign_pchannels \
     ack_broadcast keep_backup save_segment save_checkpoints finish_work order_compactions import_write import_complete \
     begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator \
-    close_collection cut_collection_snapshot \
+    close_collection cut_collection_snapshot replace_index advance_index_replacement \
     create_collection_snapshot drop_collection_snapshot restore_collection_snapshot finish_restore_task";
 
 /// Runs seeds until all these commands have had an effect.

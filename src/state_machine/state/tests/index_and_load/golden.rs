@@ -68,6 +68,7 @@ fn keys_and_rows() {
         is_auto: true,
         created_ts: TS,
         updated_ts: TS + 1,
+        succession: None,
     };
     let load = store::Load {
         collection_id: 100,

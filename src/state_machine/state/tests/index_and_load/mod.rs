@@ -4,6 +4,7 @@ mod examples;
 mod golden;
 mod model;
 mod model_test;
+mod replacement;
 mod restrictions;
 
 use crate::state::testing::*;
