@@ -15,6 +15,7 @@
 //! - `upgrade`: mixed Milvus 2.6 and 3.0 nodes; `way_back`: indexes that prevent a rollback to 2.6;
 //! - `storage_v3`: deletes, statistics and TEXT files of segments with manifests;
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
+//! - `replace_index`: an index is replaced under searches;
 //! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for.
 
 mod announced;
@@ -37,6 +38,7 @@ mod outdated;
 mod partitions;
 mod problems;
 mod reactions;
+mod replace_index;
 mod replay;
 mod root_path;
 mod scripts;

@@ -120,6 +120,7 @@ pub enum Action {
     Undrop,
     Reload,
     Reindex,
+    ReplaceIndex,
     Idle,
     AddPartition,
     DropPartition,

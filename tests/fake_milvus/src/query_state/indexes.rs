@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use roost_state_machine::pb::query::{FieldIndexInfo, JsonStatsInfo, SegmentLoadInfo};
+use roost_state_machine::pb::query::{FieldIndexInfo, JsonStatsInfo, LoadSegmentsRequest, SegmentLoadInfo};
 use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 use super::{MilvusError, code};
+use crate::columns::parameter;
 use crate::store::SimStore;
 
 /// Nodes ignore JSON statistics of any other format.
@@ -32,6 +33,44 @@ impl SegmentIndexes {
         }
         indexes.load_statistics(info);
         Ok(indexes)
+    }
+
+    /// Swaps the indexes as a reopen on Milvus 3.0 does. It can replace a vector index, but not with one without files.
+    pub fn reopen(
+        &mut self,
+        store: &SimStore,
+        schema: &CollectionSchema,
+        info: &SegmentLoadInfo,
+    ) -> Result<(), MilvusError> {
+        let new = SegmentIndexes::new(store, schema, info)?;
+        let is_lost = |id: &i64| field(schema, *id).is_ok() && !new.built_vector_fields().any(|kept| kept == *id);
+        if self.built_vector_fields().any(|id| is_lost(&id)) {
+            return Err(MilvusError(code::SEGCORE, "vector field cannot drop index".to_owned()));
+        }
+        *self = new;
+        Ok(())
+    }
+
+    /// Fails as a reopen on Milvus 2.6 does if a vector field would get a second index.
+    pub fn check_same_vector_indexes(&self, info: &SegmentLoadInfo) -> Result<(), MilvusError> {
+        let is_new =
+            |index: &&FieldIndexInfo| !index.index_file_paths.is_empty() && !self.loaded.contains_key(&index.index_id);
+        match info
+            .index_infos
+            .iter()
+            .filter(is_new)
+            .find(|index| self.built_vector_fields().any(|id| id == index.field_id))
+        {
+            Some(index) => {
+                Err(MilvusError(code::SEGCORE, format!("vector index has been exist at {}", index.field_id)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn built_vector_fields(&self) -> impl Iterator<Item = i64> {
+        let built = self.loaded.values().filter(|loaded| loaded.is_vector && !loaded.info.index_file_paths.is_empty());
+        built.map(|loaded| loaded.info.field_id)
     }
 
     /// Loads the indexes that are not loaded yet, and keeps those that `info` no longer lists.
@@ -93,6 +132,21 @@ impl SegmentIndexes {
     pub fn to_proto(&self) -> BTreeMap<i64, FieldIndexInfo> {
         self.loaded.values().map(|loaded| (loaded.info.index_id, loaded.info.clone())).collect()
     }
+}
+
+/// Returns what a real node would accept in this request, and then search wrongly or not at all. It keeps only the
+/// first definition of a field, and searches each segment with the metric of that definition.
+pub fn find_conflict(request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Option<String> {
+    request.index_info_list.iter().find_map(|definition| {
+        let metric = parameter(&definition.index_params, "metric_type")?;
+        let id = definition.field_id;
+        if request.index_info_list.iter().filter(|other| other.field_id == id).count() > 1 {
+            return Some(format!("a load defines two indexes of the vector field {id}"));
+        }
+        let mut loaded = info.index_infos.iter().filter(|index| index.field_id == id);
+        let differs = loaded.any(|index| parameter(&index.index_params, "metric_type") != Some(metric));
+        differs.then(|| format!("segment {} has another metric than field {id}", info.segment_id))
+    })
 }
 
 fn field(schema: &CollectionSchema, id: i64) -> Result<&FieldSchema, MilvusError> {

@@ -7,7 +7,7 @@ use roost_state_machine::pb::data::FieldBinlog;
 use roost_state_machine::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
 use roost_state_machine::pb::schema::CollectionSchema;
 
-use super::indexes::SegmentIndexes;
+use super::indexes::{SegmentIndexes, find_conflict};
 use super::{MilvusError, code, memory};
 use crate::engine;
 use crate::node::Node;
@@ -50,6 +50,9 @@ impl SealedSegments {
                 .unsupported_reason(is_v3);
             error.map_or(Ok(()), |error| Err(MilvusError(code::SEGCORE, error)))?;
         }
+        if let Some(conflict) = find_conflict(request, info) {
+            node.record_violation(conflict);
+        }
         // Loads end one at a time, or two could take the same room.
         let _ending = self.ending_load.lock();
         let memory_bytes = memory::resident_bytes(node, request, info);
@@ -59,12 +62,14 @@ impl SealedSegments {
         if let Some(loaded) = by_id.get_mut(&info.segment_id) {
             match request.load_scope() {
                 LoadScope::Reopen | LoadScope::Stats if is_v3 => {
+                    // A reopen reserves the memory of the whole segment once more.
+                    has_room?;
                     check_manifest(store, schema, info)?;
-                    loaded.indexes = SegmentIndexes::new(store, schema, info)?;
+                    loaded.indexes.reopen(store, schema, info)?;
                     loaded.info.manifest_path.clone_from(&info.manifest_path);
                 }
                 // Milvus 2.6 does not report what a reopen has loaded.
-                LoadScope::Reopen => {}
+                LoadScope::Reopen => loaded.indexes.check_same_vector_indexes(info)?,
                 LoadScope::Index => loaded.indexes.load(store, schema, info)?,
                 LoadScope::Stats => loaded.indexes.load_statistics(info),
                 _ => loaded.version = loaded.version.max(request.version),

@@ -34,11 +34,9 @@ impl Tenant {
         let mut is_requested = false;
         let attempt = async || {
             if !is_requested {
-                call!(
-                    self.catalog,
-                    Milvus::create_index,
-                    CreateIndexRequest { db_name: self.db(), ..new_index(&collection.name()) }
-                )?;
+                let index = CreateIndexRequest { db_name: self.db(), ..new_index(&collection.name()) };
+                // The index may have been replaced.
+                unless(&["at most one distinct index"], call!(self.catalog, Milvus::create_index, index))?;
                 let replica_number = rand::random_range(1..=2);
                 call!(
                     self.catalog,

@@ -6,6 +6,7 @@
 
 mod copies;
 mod loads;
+mod replacement;
 mod rows;
 mod schema;
 
@@ -166,6 +167,7 @@ impl Tenant {
             Action::Undrop => self.undrop().await,
             Action::Alias => self.move_alias(collection).await,
             Action::Reload | Action::Reindex => self.reload(collection, action == Action::Reindex).await,
+            Action::ReplaceIndex => self.aside(collection, "replacement", Tenant::replace_index),
             Action::Idle => self.release_when_idle(collection).await,
             Action::AddPartition => self.add_partition(collection).await,
             Action::DropPartition => self.drop_partition(collection).await,
