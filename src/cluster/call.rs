@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use roost_state_machine::limits;
 pub use roost_state_machine::state::RequestId;
+use roost_state_machine::state::access::STAND_IN_SUFFIX;
 use roost_state_machine::state::engine::limits::REQUEST_WINDOW;
 
 /// Maximum length of a principal in bytes. A longer user name is read as empty.
@@ -137,6 +138,8 @@ pub fn principal(headers: &HeaderMap) -> String {
         let text = text.trim().trim_end_matches('=');
         let text = String::from_utf8(BASE64_STANDARD_NO_PAD.decode(text).ok()?).ok()?;
         let (user, _) = text.split_once(':')?;
+        // A proxy passes on the name that it got from Roost.
+        let user = user.strip_suffix(STAND_IN_SUFFIX).unwrap_or(user);
         let is_valid = user.len() <= PRINCIPAL_BYTES_MAX && !user.chars().any(char::is_control);
         is_valid.then(|| user.to_owned())
     };

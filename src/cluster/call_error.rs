@@ -3,6 +3,7 @@
 
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common;
+use roost_state_machine::state::ApplyError;
 use tonic::{Response, Status};
 
 use crate::leader::tso::TsoError;
@@ -60,6 +61,16 @@ impl From<TsoError> for CallError {
             TsoError::ZeroCount | TsoError::CountTooLarge(_) => Rejection::invalid(error.to_string()).into(),
             TsoError::NotLeader => CallError::Retry(RaftNodeError::NotLeader),
             TsoError::Stalled => Rejection::TimestampRefused { detail: error.to_string() }.into(),
+        }
+    }
+}
+
+/// For a rule of the state machine that a handler checks before it proposes.
+impl From<ApplyError> for CallError {
+    fn from(error: ApplyError) -> Self {
+        match error {
+            ApplyError::Rejected(rejection) => rejection.into(),
+            ApplyError::Storage(error) => error.into(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `roostctl call list`: shows RPC statistics for the last few minutes, by method and by user.
+//! `roostctl call list`: shows RPC statistics for the last few minutes, by method, user and database.
 
 use clap::{Subcommand, value_parser};
 use roost_state_machine::limits;
@@ -18,8 +18,10 @@ JSON: {\"step_ms\", \"end_ms\": the end of the last step, which is still running
   \"p50_ms\": or null, \"p99_ms\": or null, \"last_error\": or null, \"series\": [calls of each step]}],
   \"users\": [the same with \"user\" for \"method\" and \"service\"], \"slow\": [{\"time_ms\", \"node\", \"method\",
   \"user\", \"source\", \"outcome\", \"took_ms\", \"phases\": [{\"name\", \"ms\"}], \"trace_id\": or null}]}.
+  \"databases\" is like \"users\", with \"database\", \"written_rows\", \"received_bytes\" and \"sent_bytes\".
   A failure is a call that is not ok.";
 const COUNT_COLUMNS: [&str; 8] = ["CALLS", "REFUSED", "DENIED", "RETRY", "ERROR", "P50_MS", "P99_MS", "LAST_ERROR"];
+const TRAFFIC_COLUMNS: [&str; 3] = ["ROWS_WRITTEN", "BYTES_IN", "BYTES_OUT"];
 const SLOW_HEADER: [&str; 7] = ["SLOW_CALL", "ENDED", "NODE", "USER", "OUTCOME", "MS", "LONGEST_PHASES"];
 /// Limits on the slow calls that the table lists, and on the phases that it shows for each call.
 const SLOW_CALLS_MAX: usize = 10;
@@ -27,7 +29,7 @@ const SLOW_PHASES_MAX: usize = 3;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show the calls that all members have answered lately, by method and user, and the slow ones
+    /// Show the calls that all members have answered lately, by method, user and database, and the slow ones
     #[command(after_help = JSON_HELP)]
     List {
         /// How far to look back, up to 15
@@ -39,6 +41,9 @@ pub enum Command {
         /// Only calls of this user
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
+        /// Only clients' calls about this database
+        #[arg(long, value_name = "NAME")]
+        database: Option<String>,
         /// Also housekeeping: operators' reads, probes and keep-alives
         #[arg(long)]
         all: bool,
@@ -46,8 +51,8 @@ pub enum Command {
 }
 
 pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
-    let Command::List { minutes, method, user, all } = command;
-    let request = ListCallsRequest { minutes, method, user, all, end_ms: 0 };
+    let Command::List { minutes, method, user, database, all } = command;
+    let request = ListCallsRequest { minutes, method, user, database, all, end_ms: 0 };
     let session = ctx.dialer.any_node().await?;
     let response = session.call(request, async |channel, req| {
         CallsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).list_calls(req).await
@@ -65,6 +70,7 @@ struct CallStats {
     series: Series,
     methods: Vec<MethodStats>,
     users: Vec<UserStats>,
+    databases: Vec<DatabaseStats>,
     slow: Vec<SlowCall>,
 }
 
@@ -89,6 +95,29 @@ struct UserStats {
     user: String,
     #[serde(flatten)]
     counts: Counts,
+}
+
+#[derive(Debug, Serialize)]
+struct DatabaseStats {
+    database: String,
+    written_rows: u64,
+    received_bytes: u64,
+    sent_bytes: u64,
+    #[serde(flatten)]
+    counts: Counts,
+}
+
+impl DatabaseStats {
+    fn new(Group { name, tally, series, .. }: Group) -> Self {
+        let Tally { written_rows, received_bytes, sent_bytes, .. } = tally.clone().unwrap_or_default();
+        DatabaseStats { database: name, written_rows, received_bytes, sent_bytes, counts: Counts::new(tally, series) }
+    }
+
+    fn row(&self) -> Vec<String> {
+        let mut row = self.counts.row(self.database.clone());
+        row.splice(1..1, [self.written_rows, self.received_bytes, self.sent_bytes].map(|count| count.to_string()));
+        row
+    }
 }
 
 /// Calls by outcome. `refused`: invalid or conflicting; `denied`: not authorized; `retry`: may succeed later.
@@ -129,7 +158,8 @@ impl Counts {
 
 impl From<ListCallsResponse> for CallStats {
     fn from(response: ListCallsResponse) -> Self {
-        let ListCallsResponse { step_ms, end_ms, nodes, missing, in_flight, steps, methods, users, slow } = response;
+        let ListCallsResponse { step_ms, end_ms, nodes, missing, in_flight, steps, methods, users, slow, databases } =
+            response;
         let series = Series {
             calls: steps.iter().map(|step| step.ok + count_failures(step)).collect(),
             failures: steps.iter().map(count_failures).collect(),
@@ -144,7 +174,8 @@ impl From<ListCallsResponse> for CallStats {
         let user = |Group { name, tally, series, .. }| UserStats { user: name, counts: Counts::new(tally, series) };
         let methods = methods.into_iter().map(method).collect();
         let users = users.into_iter().map(user).collect();
-        CallStats { step_ms, end_ms, nodes, missing, in_flight, series, methods, users, slow }
+        let databases = databases.into_iter().map(DatabaseStats::new).collect();
+        CallStats { step_ms, end_ms, nodes, missing, in_flight, series, methods, users, databases, slow }
     }
 }
 
@@ -184,6 +215,10 @@ impl Report for CallStats {
                 &header("USER"),
                 self.users.iter().map(|stats| stats.counts.row(text_or_dash(&stats.user))),
             ));
+        }
+        if !self.databases.is_empty() {
+            let header = [&["DATABASE"][..], &TRAFFIC_COLUMNS, &COUNT_COLUMNS].concat();
+            parts.push(table(&header, self.databases.iter().map(DatabaseStats::row)));
         }
         if !self.slow.is_empty() {
             parts.push(table(&SLOW_HEADER, self.slow.iter().take(SLOW_CALLS_MAX).map(slow_row)));

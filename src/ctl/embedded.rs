@@ -33,7 +33,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("backup now", &[], ACTION_TIMEOUT),
     ("backup verify", &[], ACTION_TIMEOUT),
     ("broadcast list", &[], READ_TIMEOUT),
-    ("call list", &["all", "method", "minutes", "user"], READ_TIMEOUT),
+    ("call list", &["all", "database", "method", "minutes", "user"], READ_TIMEOUT),
     ("channel list", &[], READ_TIMEOUT),
     ("cluster status", &[], READ_TIMEOUT),
     ("collection describe", &["db"], READ_TIMEOUT),

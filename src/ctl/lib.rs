@@ -9,6 +9,7 @@ mod alias;
 mod backup;
 mod broadcast;
 mod call;
+mod ceiling;
 mod cert;
 mod channel;
 mod cluster;
@@ -49,6 +50,7 @@ mod node_config;
 mod operator;
 mod option;
 mod output;
+mod overlap;
 mod partition;
 mod problems;
 mod property;
@@ -243,6 +245,9 @@ enum Noun {
     /// Manage broadcast messages
     #[command(subcommand)]
     Broadcast(broadcast::Command),
+    /// Limit the rates, disk, memory, collections and resource groups of a database
+    #[command(subcommand)]
+    Ceiling(ceiling::Command),
     /// Show quotas and rate limits
     #[command(subcommand)]
     Quota(quota::Command),
@@ -367,6 +372,7 @@ async fn dispatch(ctx: Context, noun: Noun) -> Result<(), CtlError> {
         Noun::Role(command) => role::run(&ctx, command).await,
         Noun::Grant(command) => grant::run(&ctx, command).await,
         Noun::Broadcast(command) => broadcast::run(&ctx, command).await,
+        Noun::Ceiling(command) => ceiling::run(&ctx, command).await,
         Noun::Quota(command) => quota::run(&ctx, command).await,
         Noun::Node(command) => node::run(&ctx, command).await,
         Noun::Import(command) => etcd::import(&ctx, command).await,

@@ -42,8 +42,10 @@ fn effective_state(response: &ListProblemsResponse) -> &str {
 }
 
 fn format_problem(problem: &Problem) -> String {
+    // Such a problem leaves the cluster healthy.
+    let label = if problem.state == "Healthy" { "One database" } else { &problem.state };
     let mut lines = vec![
-        one_line(&format!("{}: {} [{}]", problem.state, problem.title, problem.kind)),
+        one_line(&format!("{label}: {} [{}]", problem.title, problem.kind)),
         format!("  since: {}", format_time(problem.since_ms)),
         format!("  why:   {}", one_line(&problem.cause)),
         format!("  do:    {}", one_line(&problem.remedy)),

@@ -1,7 +1,8 @@
-//! `roostctl user list|describe|create|password|limit|drop`: manages Milvus users.
+//! `roostctl user list|describe|create|password|overlaps|end-overlap|limit|drop`: manages Milvus users.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::Path;
+use std::time::Duration;
 
 use clap::Subcommand;
 use roost_config::{Secret, parse_password, read_password};
@@ -17,6 +18,7 @@ use super::creation::{self, RepeatArg};
 use super::exit::CtlError;
 use super::login::warn_about_password;
 use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash};
+use super::overlap;
 
 const JSON_HELP: &str = "JSON: {\"users\": [{\"name\", \"roles\", \"description\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"user\" or \"password\", \"name\", \"done\"}";
@@ -47,12 +49,21 @@ pub enum Command {
         repeat: RepeatArg,
     },
     /// Set a user's password, without the old one
-    #[command(after_help = DONE_JSON)]
+    #[command(after_help = format!("{DONE_JSON}; with --overlap: {{\"user\", \"until_ms\"}}"))]
     Password {
         name: String,
         #[command(flatten)]
         password: PasswordArgs,
+        /// Let the old password work at Roost's port for this long, such as 2h
+        #[arg(long, value_name = "TIME", value_parser = overlap::parse)]
+        overlap: Option<Duration>,
     },
+    /// List the users whose old password still works
+    #[command(after_help = overlap::LIST_JSON)]
+    Overlaps,
+    /// End a user's old password now
+    #[command(after_help = overlap::JSON_HELP)]
+    EndOverlap { name: String },
     /// Show or set how many collections a user may have created
     #[command(after_help = "JSON: {\"user\", \"collections\", \"limit\": or null}")]
     Limit {
@@ -90,7 +101,12 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::Create { name, password, description, repeat } => {
             create(ctx, name, &password, &description, &repeat).await
         }
-        Command::Password { name, password } => set_password(ctx, name, &password).await,
+        Command::Password { name, password, overlap: None } => set_password(ctx, name, &password).await,
+        Command::Password { name, password, overlap: Some(time) } => {
+            overlap::begin(ctx, name, hash_password(&password)?, time).await
+        }
+        Command::Overlaps => overlap::list(ctx).await,
+        Command::EndOverlap { name } => overlap::end(ctx, name).await,
         Command::Limit { name, collections, none } => limit(ctx, name, collections, none).await,
         Command::Drop { name } => drop(ctx, name).await,
     }

@@ -13,7 +13,7 @@ use roost_state_machine::pb::milvus::{LoadCollectionRequest, LoadPartitionsReque
 use roost_state_machine::pb::schema::CollectionSchema;
 use roost_state_machine::pb::{query, store};
 use roost_state_machine::state::catalog::vector::is_vector_field;
-use roost_state_machine::state::serving::load::{LoadNumberedCollection, LoadNumberedPartitions};
+use roost_state_machine::state::serving::load::{LoadNumberedCollection, LoadNumberedPartitions, allowed_groups};
 use roost_state_machine::state::{ClusterReplicas, LoadCollection, LoadPartitions, LoadSettings, View};
 
 use super::progress::{LoadProgress, partition_ids};
@@ -211,6 +211,7 @@ fn build_spec(
     }
     let database = view.database_by_id(row.database_id)?.unwrap_or_default();
     let replicas = replica_groups(count, groups, row, &database, cluster)?;
+    let replicas = allowed_groups::place(view.as_ref(), &database, replicas, cluster)?;
     capacity::check(view, &replicas, progress.is_none() || partitions.is_some())?;
     let explicit = count > 0 && !cluster.is_forced();
     Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, explicit, refresh })

@@ -22,8 +22,13 @@ const EXTERN_PACKAGES: [(&str, &str); 6] = [
     (".v3lockpb", "::roost_proto::v3lockpb"),
 ];
 /// Packages and messages that derive `Serialize`, so that roostctl can print them directly.
-const SERIALIZED_PATHS: [&str; 24] = [
+const SERIALIZED_PATHS: [&str; 29] = [
     ".roost.access.v1.CollectionUse",
+    ".roost.access.v1.DatabaseLimits",
+    ".roost.access.v1.Limit",
+    ".roost.access.v1.ListCeilingsResponse",
+    ".roost.access.v1.ListOverlapsResponse",
+    ".roost.access.v1.Overlap",
     ".roost.admin.v1.Address",
     ".roost.admin.v1.Alarm",
     ".roost.admin.v1.InitResponse",

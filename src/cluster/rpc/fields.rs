@@ -108,6 +108,20 @@ fn utf8(bytes: &[u8]) -> Result<&str, MalformedMessage> {
     std::str::from_utf8(bytes).map_err(|_| MalformedMessage)
 }
 
+/// Returns a string field from the start of a message, or an empty string if it is not among these bytes.
+pub fn string_in_prefix(prefix: &[u8], number: u32) -> &str {
+    let mut last = "";
+    // The last field is cut off.
+    _ = scan(prefix, |field, value| {
+        if field == number
+            && let Value::Bytes(bytes) = value
+        {
+            last = utf8(bytes).unwrap_or_default();
+        }
+    });
+    last
+}
+
 /// Returns all occurrences of a string field.
 pub fn strings(message: &[u8], number: u32) -> Result<Vec<&str>, MalformedMessage> {
     occurrences(message, number)?.into_iter().map(utf8).collect()

@@ -29,7 +29,7 @@ export function verdict() {
   const { data, error } = problems();
   if (error) return { tone: "bad", text: "No answer" };
   if (!data) return { tone: "plain", text: "Checking" };
-  if (data.problems.length > 0) {
+  if (data.state !== "Healthy") {
     return { tone: toneOf(data.state), text: counted(data.problems.length + data.omitted, "problem") };
   }
   return data.complete ? { tone: "good", text: "Healthy" } : { tone: "plain", text: "Checking" };

@@ -337,6 +337,7 @@ interface Calls {
   series: { calls: number[]; failures: number[]; p50_ms: (number | null)[]; p99_ms: (number | null)[] };
   methods: (CallCounts & { method: string; service: string })[];
   users: (CallCounts & { user: string })[];
+  databases: (CallCounts & { database: string; written_rows: number; received_bytes: number; sent_bytes: number })[];
   slow: SlowCall[];
 }
 

@@ -72,6 +72,11 @@ impl JobDriver {
                 let reason = DISK_QUOTA_DENIAL.reason().to_owned();
                 self.ctx.leader.propose(FailImport { job: self.id, reason }).await?;
             }
+            ImportStage::Writing if space::exceeds_memory_ceiling(&self.ctx, &row)? => {
+                let reason =
+                    "its rows would exceed the memory ceiling of the database: release a collection".to_owned();
+                self.ctx.leader.propose(FailImport { job: self.id, reason }).await?;
+            }
             ImportStage::Scanning | ImportStage::Writing => {
                 self.set_segment_size(&row).await?;
                 self.execute_tasks(&row).await?;

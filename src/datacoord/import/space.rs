@@ -1,11 +1,12 @@
-//! Chooses an import's segment size and checks the import against the disk quotas.
+//! Chooses an import's segment size and checks the import against the disk quotas and the memory ceiling.
 
 use std::io;
 
 use roost_milvus::quota::remaining_disk_quota;
 use roost_state_machine::pb::store::{self, ImportStage};
 use roost_state_machine::state::data::import::ImportView;
-use roost_state_machine::state::to_pairs;
+use roost_state_machine::state::serving::load::memory;
+use roost_state_machine::state::{Ceiling, to_pairs};
 
 use super::options;
 use crate::compaction::max_segment_bytes;
@@ -51,6 +52,23 @@ pub(super) fn exceeds_quota(ctx: &TermContext, job: &store::ImportJob) -> io::Re
     let totals = view.segments().all_totals()?;
     let used: f64 = totals.iter().map(|(_, totals)| totals.disk_bytes as f64).sum();
     Ok(collection_bytes > available || used + cluster_bytes as f64 > config.quota.protections.disk.cluster.bytes())
+}
+
+/// Whether the job would load more rows than its database has room for. Always false once its first write task has
+/// started.
+pub(super) fn exceeds_memory_ceiling(ctx: &TermContext, job: &store::ImportJob) -> io::Result<bool> {
+    let view = ctx.leader.view()?;
+    let Some(load) = view.load(job.collection_id)?.filter(|load| !job.is_l0 && load.includes_any(&job.partitions))
+    else {
+        return Ok(false);
+    };
+    let database_id = view.collection_by_id(job.collection_id)?.unwrap_or_default().database_id;
+    let Some(ceiling) = view.database_by_id(database_id)?.and_then(|row| row.ceiling(Ceiling::Memory)) else {
+        return Ok(false);
+    };
+    let pending = PendingWrites::read(&view.imports(), job)?;
+    let added = pending.bytes.saturating_mul(load.replicas.len() as u64);
+    Ok(!pending.has_started && memory::database_bytes(view.as_ref(), database_id)?.saturating_add(added) > ceiling)
 }
 
 /// A job's data that is not yet counted in any segment.

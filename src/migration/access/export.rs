@@ -49,6 +49,9 @@ fn export_users(view: AccessView<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
         if let Some(limit) = row.max_collections {
             report.changed.add(format!("user {name} loses the limit of {limit} collections, which Milvus cannot hold"));
         }
+        if view.previous_password(&name)?.is_some_and(|previous| previous.generation != row.generation) {
+            report.changed.add(format!("user {name} keeps only the newer of two passwords"));
+        }
         let stored = StoredUser { encrypted_password: row.password_hash, description: row.description };
         sink.put(&format!("{}{name}", path::USERS), serde_json::to_vec(&stored).map_err(io::Error::from)?)?;
         report.count("users");

@@ -59,6 +59,9 @@ fn put_database(
     sink: &mut KvSink<'_>,
     report: &mut MigrationReport,
 ) -> Result<()> {
+    if row.ceilings.is_some() {
+        report.changed.add(format!("database {} loses its ceilings, which Milvus cannot hold", row.name));
+    }
     let info = DatabaseInfo {
         tenant_id: String::new(),
         name: row.name.clone(),

@@ -58,7 +58,8 @@ impl Importer<'_> {
                 self.refuse(&label, "two databases have this name: drop one in Milvus");
             }
             let properties = self.convert_properties(&label, properties);
-            let row = store::Database { id, name, properties, created_ts: (created_time / NS_PER_MS) << LOGICAL_BITS };
+            let created_ts = (created_time / NS_PER_MS) << LOGICAL_BITS;
+            let row = store::Database { id, name, properties, created_ts, ceilings: None };
             self.add(&label, Kind::Database(row.clone()))?;
             self.report.count("databases");
             databases.insert(id, row);

@@ -7,9 +7,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use http::HeaderMap;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
+use roost_state_machine::state::access::stand_in;
 use tonic::Status;
 
 use super::password::decode_base64;
@@ -54,6 +57,27 @@ impl Credential {
     pub fn is_api_key(headers: &HeaderMap) -> bool {
         let value = headers.get(AUTHORIZATION).map(|value| value.as_bytes()).unwrap_or_default();
         !value.is_empty() && !value.contains(&b':') && strip_basic_prefix(value).is_none()
+    }
+
+    /// Makes a gRPC call name the stand-in of its user, with the same password.
+    pub fn name_stand_in(headers: &mut HeaderMap) {
+        if let Ok(credential) = Credential::from_headers(headers) {
+            credential.write_stand_in("", headers);
+        }
+    }
+
+    /// Like [`Credential::name_stand_in`], for a REST request.
+    pub fn name_stand_in_for_rest(headers: &mut HeaderMap) {
+        if let Some(credential) = Credential::from_rest_headers(headers) {
+            credential.write_stand_in("Basic ", headers);
+        }
+    }
+
+    fn write_stand_in(&self, scheme: &str, headers: &mut HeaderMap) {
+        let token = BASE64_STANDARD.encode([stand_in(&self.user).as_bytes(), b":", &self.password].concat());
+        if let Ok(value) = HeaderValue::try_from(format!("{scheme}{token}")) {
+            headers.insert(AUTHORIZATION, value);
+        }
     }
 
     fn from_token(token: Vec<u8>) -> Result<Self, Status> {
@@ -147,10 +171,6 @@ pub struct Caller {
 
 #[cfg(test)]
 mod tests {
-    use base64::Engine;
-    use base64::prelude::BASE64_STANDARD;
-    use http::HeaderValue;
-
     use super::*;
 
     fn parse(token: Option<&[u8]>) -> Result<Credential, String> {
@@ -189,6 +209,17 @@ mod tests {
         assert!(!Credential::is_api_key(&HeaderMap::new()));
         // Go ignores the trailing bits, and reads `alice:pw`.
         assert!(!Credential::is_api_key(&headers("bASIC YWxpY2U6cHd=")));
+    }
+
+    #[test]
+    fn a_stand_in_keeps_the_password_and_counts_as_its_user() {
+        let mut headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_static("Bearer ann:a:b"))]);
+        Credential::name_stand_in_for_rest(&mut headers);
+        assert_eq!(Credential::from_rest_headers(&headers).unwrap().token, b"ann~previous:a:b");
+        headers.insert(AUTHORIZATION, BASE64_STANDARD.encode("ann:a:b").try_into().unwrap());
+        Credential::name_stand_in(&mut headers);
+        assert_eq!(Credential::from_headers(&headers).unwrap().token, b"ann~previous:a:b");
+        assert_eq!(roost_cluster::call::principal(&headers), "ann");
     }
 
     #[test]

@@ -4,12 +4,13 @@
 //! before the call began therefore apply to it. Calls that do not read the state (versions, health) are allowed without
 //! a barrier.
 
+mod login;
+
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use http::HeaderMap;
 use tonic::Status;
 
 use super::PasswordHasher;
@@ -17,17 +18,15 @@ use super::binlog_import::{self, ImportSource};
 use super::collection_rights::{NamedCollections, QualifiedName};
 use super::condition::{Condition, ConditionContext};
 pub use super::credential::Caller;
-use super::credential::{self, Credential, TokenCache};
+use super::credential::{self, TokenCache};
 use super::login_queue::LoginQueues;
 use super::policy::{Permission, UserPolicy};
 use super::policy_cache::{AccessPolicy, PolicyCache};
 pub use super::request::AccessRequest;
 use roost_cluster::call::Call;
-use roost_cluster::call_error::CallError;
 use roost_cluster::raft_node::RaftNode;
 use roost_cluster::rpc::fields::{self, MalformedMessage};
 use roost_config::SecurityConfig;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
 use roost_state_machine::pb::common::KeyValuePair;
 use roost_state_machine::state::DEFAULT_DATABASE;
@@ -35,7 +34,6 @@ use roost_state_machine::state::access::{ANY, ObjectType, PUBLIC, ROOT};
 use roost_state_machine::state::catalog::name::truncate;
 
 use super::request::{cap_name, object_names, requested_role, target_database};
-use super::root;
 use super::rules::{CollectionRequirement, ObjectField, PrivilegeRequirement, Requirement};
 
 pub struct AccessGuard {
@@ -104,74 +102,6 @@ impl AccessGuard {
         })
     }
 
-    /// Returns the caller if its password is correct.
-    pub async fn authenticate(&self, headers: &HeaderMap, call: &Call) -> Result<Caller, Status> {
-        self.log_in(Credential::from_headers(headers)?, call).await
-    }
-
-    /// Like [`AccessGuard::authenticate`], for a credential that is already parsed.
-    pub async fn log_in(&self, credential: Credential, call: &Call) -> Result<Caller, Status> {
-        if self.security.refuses_published_password && root::has_published_password(&credential) {
-            return Err(Status::unauthenticated(root::PUBLISHED_PASSWORD_REFUSED));
-        }
-        let result = tokio::time::timeout_at(call.deadline.into(), self.verify(credential, call));
-        result.await.map_err(|_| Status::deadline_exceeded("timed out while checking the password"))?
-    }
-
-    async fn verify(&self, credential: Credential, call: &Call) -> Result<Caller, Status> {
-        let cached = self.policy()?.user(&credential.user).cloned();
-        let caller = |generation| Caller { name: credential.user.as_str().into(), generation };
-        if let Some(generation) = self.check_password(&credential, cached.as_deref(), call).await? {
-            return Ok(caller(generation));
-        }
-        // Another node may have just created the user or changed its password.
-        self.read_barrier(call).await?;
-        let latest = self.policy()?.user(&credential.user).cloned();
-        if latest.is_none() && credential.user == ROOT {
-            // Clients retry this, whereas they give up after a wrong password.
-            return Err(Status::unavailable("the cluster is new, and has not created the user root yet"));
-        }
-        let is_unchanged =
-            latest.as_ref().map(|policy| policy.generation) == cached.as_ref().map(|policy| policy.generation);
-        if is_unchanged {
-            return Err(credential::auth_failure());
-        }
-        self.check_password(&credential, latest.as_deref(), call)
-            .await?
-            .map(caller)
-            .ok_or_else(credential::auth_failure)
-    }
-
-    /// Returns the generation (the unique version number) of the user's password if the credential matches it.
-    async fn check_password(
-        &self,
-        credential: &Credential,
-        user: Option<&UserPolicy>,
-        call: &Call,
-    ) -> Result<Option<u64>, Status> {
-        let current = user.map(|user| user.generation);
-        let is_cached = || current.is_some() && self.token_cache.generation(&credential.token) == current;
-        if is_cached() {
-            return Ok(current);
-        }
-        let check = async {
-            // An earlier call in the queue may have had the same password.
-            if is_cached() {
-                return Ok(current);
-            }
-            let hash = user.map(|user| user.password_hash.clone());
-            let matches = self.hasher.verify(credential.password.clone(), hash).await?;
-            let generation = current.filter(|_| matches);
-            Ok::<_, CallError>(generation.inspect(|generation| self.token_cache.insert(&credential.token, *generation)))
-        };
-        let overloaded = || Rejection::TooManyRequests { detail: "too many password checks at once".into() };
-        match self.queues.run(&client_ip(&call.source), check).await.unwrap_or_else(|| Err(overloaded().into())) {
-            Ok(generation) => Ok(generation),
-            Err(CallError::Rejected(rejection) | CallError::Committed(rejection)) => Err(rejection.to_tonic()),
-            Err(CallError::Retry(error)) => Err(Status::unavailable(error.to_string())),
-        }
-    }
-
     /// Fails unless the caller has the privilege that the request requires.
     pub async fn authorize(&self, caller: &Caller, call: &Call, access: AccessRequest<'_>) -> Result<(), Status> {
         if !access.rule.reads_state {
@@ -226,7 +156,7 @@ impl AccessGuard {
     ) -> Result<Option<(Arc<AccessPolicy>, Arc<UserPolicy>)>, Status> {
         self.read_barrier(call).await?;
         let policy = self.policy()?;
-        let current = policy.user(&caller.name).filter(|user| user.generation == caller.generation);
+        let current = policy.user(&caller.name).filter(|user| user.accepts(caller.generation));
         let user = current.ok_or_else(credential::auth_failure)?.clone();
         Ok((&*caller.name != ROOT || self.security.root_should_bind_role).then_some((policy, user)))
     }

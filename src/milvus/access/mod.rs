@@ -11,7 +11,8 @@
 //! - `policy_cache`, `aliases`: caches that follow the state machine
 //! - `guard`, `request`, `collection_rights`: request authorization
 //! - `login_queue`, `visibility`: queuing of password checks, and list filtering
-//! - `explain`, `service`: the admin API for grants
+//! - `overlap`: the change of a password during which the previous one works too
+//! - `explain`, `service`: the admin API for grants and overlaps
 //! - `operator_guard`: authentication for the admin API
 //! - `root`, `sweep`: leader tasks that create the user `root` and clean up grants after large drops
 //!
@@ -35,6 +36,7 @@ mod milvus_3;
 mod name_validator;
 pub mod names;
 mod operator_guard;
+mod overlap;
 pub mod password;
 mod permission_table;
 pub mod policy;
@@ -71,6 +73,7 @@ pub use credential::Credential;
 pub use grant_operation::GrantOperation;
 pub use guard::{AccessGuard, AccessRequest};
 pub use operator_guard::{AuthenticatedOperator, OperatorGuard};
+pub use overlap::OverlapEnder;
 pub use password::PasswordHasher;
 pub use policy_cache::PolicyCache;
 pub use policy_limit::PolicyLimit;

@@ -11,6 +11,7 @@ use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
 use parking_lot::{Mutex, RwLock};
+use roost_state_machine::pb::store::PreviousPassword;
 use roost_state_machine::state::access::{ADMIN, ANY, GrantKey, ObjectType, PUBLIC, PrivilegeLevel};
 
 use super::built_in::{BuiltInGroup, legacy_group};
@@ -98,6 +99,7 @@ pub struct UserPolicy {
     pub password_hash: Arc<str>,
     /// The password's version number, which is never reused.
     pub generation: u64,
+    pub(super) previous: Option<PreviousPassword>,
     /// The roles granted to the user, without `public`.
     pub roles: Vec<Arc<RolePolicy>>,
     is_admin: bool,
@@ -181,7 +183,7 @@ impl RolePolicy {
 impl UserPolicy {
     pub fn new(password_hash: Arc<str>, generation: u64, roles: Vec<Arc<RolePolicy>>) -> Self {
         let is_admin = roles.iter().any(|role| &*role.name == ADMIN);
-        UserPolicy { password_hash, generation, roles, is_admin, merged: RwLock::default() }
+        UserPolicy { password_hash, generation, previous: None, roles, is_admin, merged: RwLock::default() }
     }
 
     pub fn has_role(&self, name: &str) -> bool {

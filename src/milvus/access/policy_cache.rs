@@ -15,7 +15,7 @@ use roost_config::PrivilegeGroups;
 use roost_platform::process::shutdown::Shutdown;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::Event;
-use roost_state_machine::state::access::{AccessEvent, AccessView, GrantKey, PUBLIC};
+use roost_state_machine::state::access::{AccessEvent, AccessView, GrantKey, PUBLIC, stand_in};
 
 use super::aliases::AliasCache;
 use super::condition::Condition;
@@ -295,13 +295,21 @@ impl PolicyUpdate<'_> {
                 for role in &roles {
                     self.for_proxies.add_user_role(name, &role.name);
                 }
-                users.insert(name.into(), Arc::new(UserPolicy::new(row.password_hash.into(), row.generation, roles)))
+                let mut user = UserPolicy::new(row.password_hash.into(), row.generation, roles);
+                user.previous = self.view.previous_password(name)?;
+                for role in user.stand_in_roles() {
+                    self.for_proxies.add_user_role(&stand_in(name), role);
+                }
+                users.insert(name.into(), Arc::new(user))
             }
             None => users.remove(name),
         };
         let old_roles = previous.iter().flat_map(|user| &user.roles);
         for role in old_roles {
             self.for_proxies.remove_user_role(name, &role.name);
+        }
+        for role in previous.iter().flat_map(|user| user.stand_in_roles()) {
+            self.for_proxies.remove_user_role(&stand_in(name), role);
         }
         Ok(())
     }

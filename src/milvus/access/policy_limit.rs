@@ -121,6 +121,8 @@ impl Addition {
             | AccessCommand::CreateGroup(_)
             | AccessCommand::DropGroup(_)
             | AccessCommand::Sweep(_)
+            | AccessCommand::RotatePassword(_)
+            | AccessCommand::EndOverlap(_)
             | AccessCommand::LimitCollections(_) => None,
         }
     }

@@ -39,6 +39,12 @@ impl<'a> AccessRequest<'a> {
         Ok(AccessRequest { rule, message, database: cap_name(or(field, connection_database)), connection_database })
     }
 
+    /// Returns the database of a request of which only the first bytes may have been read.
+    pub fn database_in_prefix(rule: &AccessRule, prefix: &'a [u8], headers: &'a HeaderMap) -> &'a str {
+        let field = rule.database_field.map_or("", |number| fields::string_in_prefix(prefix, number));
+        database_or_default(if field.is_empty() { connection_database(headers) } else { field })
+    }
+
     /// Returns the id of the collection, if the request identifies it by id instead of by name.
     pub fn collection_id(&self) -> Result<Option<i64>, MalformedMessage> {
         let object = self.rule.required.privilege().map(|requirement| requirement.object);

@@ -1,4 +1,5 @@
-//! The admin API for grants, their conditions and per-user collection limits (`proto/roost/access.proto`).
+//! The admin API for grants, their conditions, per-user collection limits, and passwords that overlap
+//! (`proto/roost/access.proto`).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,8 +12,9 @@ use roost_config::SecurityConfig;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::access::access_server::Access;
 use roost_state_machine::pb::access::{
-    CollectionUse, ExplainRequest, ExplainResponse, GetCollectionUseRequest, Grant, LimitCollectionsRequest,
-    ListGrantsRequest, ListGrantsResponse, RelevantGrant, SetConditionRequest, SetConditionResponse,
+    CollectionUse, EndOverlapRequest, ExplainRequest, ExplainResponse, GetCollectionUseRequest, Grant,
+    LimitCollectionsRequest, ListGrantsRequest, ListGrantsResponse, ListOverlapsRequest, ListOverlapsResponse, Overlap,
+    RelevantGrant, RotatePasswordRequest, SetConditionRequest, SetConditionResponse,
 };
 use roost_state_machine::state::DEFAULT_DATABASE;
 use roost_state_machine::state::access::LimitCollections;
@@ -51,6 +53,13 @@ impl GrantService {
         let LimitCollectionsRequest { user, limit } = request;
         self.rbac.propose(call, LimitCollections { user: user.clone(), limit }).await?;
         self.collection_usage(call, user).await
+    }
+
+    async fn rotate(&self, call: &Call, request: RotatePasswordRequest) -> Result<Overlap, CallError> {
+        let user = request.user.clone();
+        self.rbac.rotate_password(call, request).await?;
+        let overlap = self.rbac.overlaps(call).await?.into_iter().find(|overlap| overlap.user == user);
+        Ok(overlap.unwrap_or(Overlap { user, until_ms: None }))
     }
 
     async fn list(&self, call: &Call, role: String) -> Result<ListGrantsResponse, CallError> {
@@ -123,6 +132,9 @@ impl GrantService {
             MethodSpec::local("Explain").unaudited().viewer(),
             MethodSpec::local("GetCollectionUse").unaudited().viewer(),
             MethodSpec::write("LimitCollections"),
+            MethodSpec::write("RotatePassword"),
+            MethodSpec::write("EndOverlap"),
+            MethodSpec::local("ListOverlaps").unaudited().viewer(),
         ],
     };
 }
@@ -141,6 +153,25 @@ impl Access for GrantService {
         request: Request<LimitCollectionsRequest>,
     ) -> Result<Response<CollectionUse>, Status> {
         call_error::to_grpc(self.set_collection_limit(&Call::from_request(&request)?, request.into_inner()).await)
+    }
+
+    async fn rotate_password(&self, request: Request<RotatePasswordRequest>) -> Result<Response<Overlap>, Status> {
+        call_error::to_grpc(self.rotate(&Call::from_request(&request)?, request.into_inner()).await)
+    }
+
+    async fn end_overlap(&self, request: Request<EndOverlapRequest>) -> Result<Response<Overlap>, Status> {
+        let call = Call::from_request(&request)?;
+        let user = request.into_inner().user;
+        let ended = self.rbac.end_overlap(&call, user.clone()).await;
+        call_error::to_grpc(ended.map(|()| Overlap { user, until_ms: None }))
+    }
+
+    async fn list_overlaps(
+        &self,
+        request: Request<ListOverlapsRequest>,
+    ) -> Result<Response<ListOverlapsResponse>, Status> {
+        let overlaps = self.rbac.overlaps(&Call::from_request(&request)?).await;
+        call_error::to_grpc(overlaps.map(|overlaps| ListOverlapsResponse { overlaps }))
     }
 
     async fn list_grants(&self, request: Request<ListGrantsRequest>) -> Result<Response<ListGrantsResponse>, Status> {

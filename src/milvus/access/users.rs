@@ -12,7 +12,7 @@ use roost_state_machine::pb::milvus::{
 };
 use roost_state_machine::pb::rootcoord::{GetCredentialRequest, GetCredentialResponse};
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::access::{AccessView, CreateUser, DropUser, ROOT, UpdateUser};
+use roost_state_machine::state::access::{AccessView, CreateUser, DropUser, ROOT, STAND_IN_SUFFIX, UpdateUser};
 
 use super::{ErrorContext, RbacManager, names, password, root, with_legacy_code};
 
@@ -111,13 +111,18 @@ impl RbacManager {
         if name.is_empty() {
             return Err(update_error(Rejection::invalid("username is empty").into()));
         }
-        if let Some(hash) = password_hash.as_ref().filter(|_| name == ROOT && self.security.refuses_published_password)
-            && root::is_published(&self.hasher, hash).await?
-        {
-            return Err(update_error(Rejection::invalid(root::PUBLISHED_PASSWORD_REFUSED).into()));
+        if let Some(hash) = &password_hash {
+            self.check_not_published(name, hash).await?;
         }
         let command = UpdateUser { name: name.to_owned(), password_hash, description, verified_generation: generation };
         self.propose(&request.call, command).await.map_err(update_error)
+    }
+
+    pub(super) async fn check_not_published(&self, user: &str, hash: &str) -> Result<(), CallError> {
+        if user == ROOT && self.security.refuses_published_password && root::is_published(&self.hasher, hash).await? {
+            return Err(update_error(Rejection::invalid(root::PUBLISHED_PASSWORD_REFUSED).into()));
+        }
+        Ok(())
     }
 
     /// Without authorization, names are not verified and there are no super users.
@@ -172,7 +177,10 @@ impl RbacManager {
         let username = request.message.username.clone();
         let view = self.metastore.view(&request.call).await?;
         let missing = || Rejection::invalid("user not found");
-        let password = view.access().user(&username)?.ok_or_else(missing)?.password_hash;
+        let password = match username.strip_suffix(STAND_IN_SUFFIX) {
+            Some(user) => view.access().previous_password(user)?.ok_or_else(missing)?.password_hash,
+            None => view.access().user(&username)?.ok_or_else(missing)?.password_hash,
+        };
         Ok(GetCredentialResponse { status: Some(common::Status::default()), username, password })
     }
 

@@ -6,7 +6,7 @@ use std::io;
 
 use roost_cluster::leader::Leader;
 use roost_state_machine::pb::common::MsgType;
-use roost_state_machine::state::access::AccessEvent;
+use roost_state_machine::state::access::{AccessEvent, stand_in};
 use roost_state_machine::state::{Event, View};
 
 use super::dropped_names::DroppedNames;
@@ -220,6 +220,7 @@ pub(super) fn expand(
         databases.insert(database.name);
     }
     users.extend(view.access().users(None, usize::MAX)?.into_iter().map(|(name, _)| name));
+    users.extend(view.access().previous_passwords()?.iter().map(|(name, _)| stand_in(name)));
     let leaders = collections.chunks(LEADERS_BATCH_SIZE).map(<[i64]>::to_vec);
     let databases = databases.iter().map(|name| evict_database(MsgType::DropDatabase, name));
     let caches = databases.chain(leaders.map(Invalidation::ShardLeadersBatch));

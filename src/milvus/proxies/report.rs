@@ -127,7 +127,7 @@ impl QuotaReporter {
             for database in view.databases(None, usize::MAX)? {
                 let used = view.collection_count(database.id)?;
                 // With a limit that is not a number, no collection can be created.
-                let limit = state::max_collections(&database, &limits).unwrap_or(0);
+                let limit = state::max_collections(&database, &limits, view.rules()?).unwrap_or(0);
                 let limit = u64::try_from(limit.max(0)).unwrap_or(u64::MAX);
                 counts.push(ObjectCount { what: "collections".into(), database: database.name.clone(), used, limit });
                 let mut db_denials = deny::database_denials(&database.properties);

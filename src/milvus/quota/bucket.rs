@@ -80,6 +80,15 @@ impl TokenBuckets {
         Ok(())
     }
 
+    /// Like [`Self::try_acquire`], for a call that costs many tokens. As in a proxy, later calls wait for the debt.
+    pub fn try_acquire_many(&mut self, request: TokenRequest, tokens: u64, now_ms: u64) -> Result<(), TokenRequest> {
+        self.try_acquire(&[request], now_ms)?;
+        if let Some(bucket) = self.active.get_mut(&request.key) {
+            bucket.tokens -= tokens.saturating_sub(1) as f64;
+        }
+        Ok(())
+    }
+
     fn evict_if_needed(&mut self, additional: usize, now_ms: u64) {
         if self.active.len().saturating_add(additional) > limits::QUOTA_BUCKETS_MAX {
             self.active.retain(|_, bucket| !bucket.is_full(now_ms));

@@ -19,6 +19,9 @@ const PROPERTY_PREFIX: &str = "database.force.deny.";
 /// Denies writes, except deletes, in a scope that has exhausted its disk quota.
 pub const DISK_QUOTA_DENIAL: Denial = Denial { ops: DeniedOps::Inserting, code: ErrorCode::DiskQuotaExhausted };
 
+/// Denies writes, except deletes, to the loaded collections of a database that has reached its memory ceiling.
+pub const MEMORY_CEILING_DENIAL: Denial = Denial { ops: DeniedOps::Inserting, code: ErrorCode::MemoryQuotaExhausted };
+
 /// A kind of request that is denied, with the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
@@ -80,6 +83,7 @@ impl Denial {
         match (self.code, self.ops) {
             (ErrorCode::DiskQuotaExhausted, _) if in_cluster => "cluster disk quota exceeded",
             (ErrorCode::DiskQuotaExhausted, _) => "disk quota exceeded",
+            (ErrorCode::MemoryQuotaExhausted, DeniedOps::Inserting) => "the database has reached its memory ceiling",
             (ErrorCode::MemoryQuotaExhausted, _) => "force deny writing for memory quota exceeded",
             (ErrorCode::TimeTickLongDelay, _) => "force deny writing for time tick delay",
             (_, DeniedOps::Reading) if in_cluster => "config force deny reading",

@@ -27,7 +27,7 @@ use roost_state_machine::state::View;
 
 use super::bucket::{BucketKey, TokenBuckets, TokenRequest};
 use super::deny;
-use super::limits::{RateScope, is_counted_by_leader, node_share, rate_limit};
+use super::limits::{RateScope, is_counted_by_leader, node_share, rate_ceiling, rate_limit};
 use crate::access::{AccessRequest, AccessRules, ObjectField};
 
 /// A rate-limited method, and the request fields that select its token buckets.
@@ -44,6 +44,13 @@ impl RateLimitedMethod {
     pub fn is_counted_by_leader(&self) -> bool {
         is_counted_by_leader(self.kind)
     }
+}
+
+/// The ceiling of a database's searches, for those that its proxies do not count.
+#[derive(Clone, Copy, Debug)]
+pub struct SearchCeiling {
+    database_id: i64,
+    per_second: f64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -120,6 +127,27 @@ impl RateLimiter {
         self.admit(method, &request.encode_to_vec(), &HeaderMap::new())
     }
 
+    /// Returns `None` if the database has no ceiling for searches, or if the proxies count them all, as those of Milvus
+    /// 3.0 do.
+    pub fn search_ceiling(&self, database: &str) -> Option<SearchCeiling> {
+        let view = self.raft.view().ok().filter(|_| self.is_enabled())?;
+        let row = view.database(database).ok()??;
+        let ceiling = SearchCeiling { database_id: row.id, per_second: rate_ceiling(&row, RateType::DqlSearch)? };
+        (!view.access().is_milvus3().ok()?).then_some(ceiling)
+    }
+
+    /// Counts a search against this node's share of the ceiling.
+    pub fn admit_search(&self, ceiling: SearchCeiling, vectors: u64) -> Result<(), Rejection> {
+        let kind = RateType::DqlSearch;
+        if ceiling.per_second == 0.0 {
+            return Err(zero_rate(kind));
+        }
+        let key = BucketKey { kind, level: RateScope::Database, id: ceiling.database_id };
+        let request = TokenRequest { key, per_second: node_share(ceiling.per_second, kind, self.raft.members().len()) };
+        let admitted = self.buckets.lock().try_acquire_many(request, vectors, self.clock.monotonic_ms());
+        admitted.map_err(|_| Rejection::RateExceeded { rate: ceiling.per_second.to_string() })
+    }
+
     /// Counts the call, unless it is rejected: with code 9 if it is denied, or with code 8 (retriable) if a rate is
     /// exceeded.
     ///
@@ -154,9 +182,10 @@ impl RateLimiter {
         let nodes = self.raft.members().len();
         let mut rates = Vec::new();
         for (level, id) in scopes.ids {
-            let Some(rate) = rate_limit(quota, kind, level) else { continue };
+            let ceiling = scopes.ceiling.filter(|_| level == RateScope::Database);
+            let Some(rate) = ceiling.or_else(|| rate_limit(quota, kind, level)) else { continue };
             if rate == 0.0 {
-                return Err(Rejection::Denied { reason: format!("rate type: {}", kind.as_str_name()) });
+                return Err(zero_rate(kind));
             }
             rates.push((
                 rate,
@@ -179,7 +208,7 @@ impl RateLimiter {
         message: &[u8],
         headers: &HeaderMap,
     ) -> io::Result<Scopes> {
-        let mut scopes = Scopes { denial: None, ids: vec![(RateScope::Cluster, 0)] };
+        let mut scopes = Scopes { denial: None, ceiling: None, ids: vec![(RateScope::Cluster, 0)] };
         // The handler will reject a request that cannot be decoded.
         let Ok(access) = AccessRequest::new(&method.rule, message, headers) else { return Ok(scopes) };
         if method.kind == RateType::Ddldb {
@@ -194,6 +223,7 @@ impl RateLimiter {
         let Some(database) = database else { return Ok(scopes) };
         scopes.denial =
             deny::database_denials(&database.properties).into_iter().find(|denial| denial.ops.covers(method.kind));
+        scopes.ceiling = rate_ceiling(&database, method.kind);
         scopes.ids.push((RateScope::Database, database.id));
         if let Some(field) =
             method.collections_field.filter(|_| rate_limit(quota, method.kind, RateScope::Collection).is_some())
@@ -214,6 +244,10 @@ impl RateLimiter {
     }
 }
 
+fn zero_rate(kind: RateType) -> Rejection {
+    Rejection::Denied { reason: format!("rate type: {}", kind.as_str_name()) }
+}
+
 fn read_error(error: io::Error) -> Rejection {
     tracing::error!(%error, "cannot read the tables");
     Rejection::Internal { detail: format!("cannot read the tables: {error}") }
@@ -221,5 +255,7 @@ fn read_error(error: io::Error) -> Rejection {
 
 struct Scopes {
     denial: Option<deny::Denial>,
+    /// The database's own rate.
+    ceiling: Option<f64>,
     ids: Vec<(RateScope, i64)>,
 }

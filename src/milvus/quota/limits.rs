@@ -2,6 +2,8 @@
 
 use roost_config::{CallRates, DataRates, QuotaConfig, QuotaRate};
 use roost_state_machine::pb::internal::RateType;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::Ceiling;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -66,6 +68,24 @@ pub fn rate_limit(quota: &QuotaConfig, kind: RateType, level: RateScope) -> Opti
         RateType::DqlQuery => data_rate(quota.dql.enabled, quota.dql.query, level),
     };
     finite(rate.per_second())
+}
+
+/// Returns the database's ceiling for a rate. It replaces the setting for databases, even if that is switched off.
+pub fn rate_ceiling(database: &store::Database, kind: RateType) -> Option<f64> {
+    let ceiling = match kind {
+        RateType::DmlInsert | RateType::DmlUpsert => Ceiling::Insert,
+        RateType::DmlDelete => Ceiling::Delete,
+        RateType::DqlSearch => Ceiling::Search,
+        RateType::DqlQuery => Ceiling::Query,
+        RateType::DdlCollection
+        | RateType::DdlPartition
+        | RateType::DdlIndex
+        | RateType::DdlFlush
+        | RateType::DdlCompaction => Ceiling::Ddl,
+        // Proxies count only the bytes of an import's request, which names its files.
+        RateType::DmlBulkLoad | RateType::Ddldb => return None,
+    };
+    database.ceiling(ceiling).map(|rate| rate as f64)
 }
 
 /// Whether the leader counts all calls of this type. The flush rate is too low to be divided among the nodes.

@@ -12,8 +12,8 @@ use roost_state_machine::pb::proxy::{Limiter, LimiterNode};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 
-use super::deny::{self, DISK_QUOTA_DENIAL, Denial, DeniedOps};
-use super::limits::{RATE_TYPES, RateScope, rate_limit};
+use super::deny::{self, DISK_QUOTA_DENIAL, Denial, DeniedOps, MEMORY_CEILING_DENIAL};
+use super::limits::{RATE_TYPES, RateScope, rate_ceiling, rate_limit};
 use super::load::{RateFactor, WriteLimits};
 
 /// Maximum number of nodes in the tree. At 100 bytes each they fit in a message to a proxy. Further collections use the
@@ -24,7 +24,7 @@ const LIMITER_NODES_MAX: usize = 262_144;
 const UNLIMITED: f64 = f64::MAX;
 const MIB: f64 = 1_048_576.0;
 
-/// Collection properties that override configured rates, with their units.
+/// Collection properties that lower configured rates, with their units.
 const MAX_RATE_PROPERTIES: [(RateType, &str, f64); 5] = [
     (RateType::DmlInsert, "collection.insertRate.max.mb", MIB),
     (RateType::DmlDelete, "collection.deleteRate.max.mb", MIB),
@@ -33,7 +33,7 @@ const MAX_RATE_PROPERTIES: [(RateType, &str, f64); 5] = [
     (RateType::DqlQuery, "collection.queryRate.max.qps", 1.0),
 ];
 
-/// Collection properties that set the minimum of a lowered rate, in MiB per second.
+/// Collection properties that lower the minimum of a throttled rate, in MiB per second.
 const MIN_RATE_PROPERTIES: [(RateType, &str, f64); 2] = [
     (RateType::DmlInsert, "collection.insertRate.min.mb", MIB),
     (RateType::DmlDelete, "collection.deleteRate.min.mb", MIB),
@@ -42,6 +42,8 @@ const MIN_RATE_PROPERTIES: [(RateType, &str, f64); 2] = [
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DatabaseLimits {
     pub denials: Vec<Denial>,
+    /// Rates from the database's ceilings, per second and for the whole cluster.
+    pub rates: BTreeMap<RateType, f64>,
     pub collections: BTreeMap<i64, CollectionLimits>,
 }
 
@@ -82,7 +84,8 @@ pub(super) fn read_up_to(most: usize, view: &View<'_>, quota: &QuotaConfig) -> i
     let mut nodes = 0_usize;
     for database in view.databases(None, usize::MAX)? {
         let denials = deny::database_denials(&database.properties);
-        let mut limits = DatabaseLimits { denials, collections: BTreeMap::new() };
+        let rates = RATE_TYPES.into_iter().filter_map(|kind| Some((kind, rate_ceiling(&database, kind)?))).collect();
+        let mut limits = DatabaseLimits { denials, rates, collections: BTreeMap::new() };
         let ids = if nodes <= most { view.collection_ids(database.id, None, usize::MAX)? } else { Vec::new() };
         for id in ids {
             let Some(row) = view.collection_by_id(id)? else { continue };
@@ -129,11 +132,13 @@ fn disk_denial(is_full: bool) -> Option<Denial> {
 
 fn database_node(input: LimiterTreeInput<'_>, id: i64, database: &DatabaseLimits) -> LimiterNode {
     let full = &input.factors.full;
+    let at_memory_ceiling = full.memory.get(&id);
     let collections = database.collections.iter().filter_map(|(id, collection)| {
         let partitions = partition_nodes(input, *id, collection);
         let factor = input.factors.throttled.get(id);
         let mut denials: Vec<Denial> = factor.and_then(RateFactor::denial).into_iter().collect();
         denials.extend(disk_denial(full.collections.contains(id)));
+        denials.extend(at_memory_ceiling.is_some_and(|loaded| loaded.contains(id)).then_some(MEMORY_CEILING_DENIAL));
         let limited = is_limited(input.quota, RateScope::Collection)
             || !collection.rates.is_empty()
             || !partitions.is_empty()
@@ -147,7 +152,7 @@ fn database_node(input: LimiterTreeInput<'_>, id: i64, database: &DatabaseLimits
     });
     let mut denials = database.denials.clone();
     denials.extend(disk_denial(full.databases.contains(&id)));
-    build_node(input, RateScope::Database, &denials, &BTreeMap::new(), collections.collect())
+    build_node(input, RateScope::Database, &denials, &database.rates, collections.collect())
 }
 
 /// Returns the nodes of the partitions that have a rate limit or have exhausted their disk quota.
@@ -168,8 +173,8 @@ fn min_rate_share(input: LimiterTreeInput<'_>, collection: &CollectionLimits, ki
         RateType::DmlInsert => input.quota.dml.insert_min,
         _ => input.quota.dml.delete_min,
     };
-    let custom = collection.min_rates.get(&kind).copied();
-    custom.unwrap_or_else(|| configured.bytes_per_second()) / input.proxies.max(1) as f64
+    let own = collection.min_rates.get(&kind).copied().unwrap_or(f64::INFINITY);
+    own.min(configured.bytes_per_second()) / input.proxies.max(1) as f64
 }
 
 /// Scales the finite insert and delete rates by the factor, but not below their minimum.
@@ -200,13 +205,16 @@ fn build_node(
     input: LimiterTreeInput<'_>,
     level: RateScope,
     denials: &[Denial],
-    overrides: &BTreeMap<RateType, f64>,
+    own_rates: &BTreeMap<RateType, f64>,
     children: BTreeMap<i64, LimiterNode>,
 ) -> LimiterNode {
     let share = |rate: f64| rate / input.proxies.max(1) as f64;
     let rate = |kind: RateType| {
         let denied = denials.iter().any(|denial| denial.ops.covers(kind));
-        let configured = overrides.get(&kind).copied().or_else(|| rate_limit(input.quota, kind, level));
+        let own = own_rates.get(&kind).copied();
+        // An operator sets the rates of a database, but its users set those of a collection.
+        let setting = rate_limit(input.quota, kind, level).filter(|_| level != RateScope::Database || own.is_none());
+        let configured = own.into_iter().chain(setting).reduce(f64::min);
         let r = if denied { 0.0 } else { configured.map_or(UNLIMITED, share) };
         Rate { rt: kind.into(), r }
     };

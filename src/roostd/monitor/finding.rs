@@ -11,6 +11,7 @@ use roost_state_machine::pb::serving::Load;
 use roost_state_machine::pb::settings::Ignored;
 use roost_state_machine::pb::store::{BroadcastTask, Worker};
 
+use super::database_limits::ReachedLimit;
 use super::names::NameMismatch;
 use crate::backup::BackupProblem;
 
@@ -62,6 +63,7 @@ pub(super) enum Finding {
         reasons: Vec<String>,
     },
     Denied(Denial),
+    DatabaseLimit(ReachedLimit),
     /// Of `total` pchannels, `opening` are being assigned to a node, and `lost` have no node.
     Channels {
         total: usize,

@@ -4,7 +4,7 @@ use roost_platform::process::series::Series;
 
 use super::finding::HealthState;
 use super::poller::{HealthCache, HealthSnapshot};
-use super::problems::KINDS;
+use super::problems::{self, KINDS};
 
 const COORDINATORS: [&str; 4] = ["rootcoord", "streamingcoord", "datacoord", "querycoord"];
 
@@ -15,7 +15,7 @@ pub(super) fn series(cache: &HealthCache) -> Vec<Series> {
     });
     let mut problems = Vec::new();
     for kind in KINDS {
-        for state in [HealthState::Degraded.name(), HealthState::Unhealthy.name()] {
+        for state in problems::states(kind).iter().map(|state| state.name()) {
             let count = snapshot.problems.iter().filter(|item| item.kind == kind && item.state == state).count();
             problems.push((vec![("kind", kind.to_owned()), ("state", state.to_owned())], count as f64));
         }

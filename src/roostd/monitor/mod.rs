@@ -14,6 +14,7 @@ pub mod inventory;
 pub mod metrics;
 
 mod collections;
+mod database_limits;
 mod diagnostics;
 mod events;
 mod finding;
@@ -52,6 +53,7 @@ use roost_milvus::inspect::system_info::SystemInfo;
 use roost_milvus::nodes::milvus_channel::MilvusCluster;
 use roost_milvus::nodes::{StrayCallers, VersionGate};
 use roost_milvus::proxies::ProxyRegistry;
+use roost_milvus::quota::load::NodeLoads;
 use roost_milvus::services::NodeServices;
 use roost_platform::process::metrics::Metrics;
 use roost_platform::process::series::on_scrape;
@@ -94,6 +96,7 @@ pub struct Monitor {
     milvus: MilvusCluster,
     proxies: Arc<ProxyRegistry>,
     policy: Arc<PolicyCache>,
+    node_loads: Arc<NodeLoads>,
     /// Milvus processes that call this node with the wrong root path or cluster name.
     strays: Arc<StrayCallers>,
     demand: Arc<PasswordDemand>,
@@ -137,6 +140,7 @@ impl Monitor {
             milvus: services.milvus.clone(),
             proxies: services.proxies.clone(),
             policy: services.policy.clone(),
+            node_loads: services.node_loads.clone(),
             strays: services.strays.clone(),
             demand,
             root: config.etcd.root_path.clone(),

@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Monitor;
 use super::collections::CollectionFilter;
+use super::database_limits;
 use super::finding::{Finding, HealthState, now_ms};
 use super::health::{CheckResults, members_outcome};
 use super::problems::{self, Diagnosis, MemberDiagnosis};
@@ -319,6 +320,9 @@ impl Monitor {
         findings.extend(self.backups.lacks_backups()?.then_some(Finding::NoBackups));
         let view = self.metastore.local_view()?;
         let config = self.metastore.config();
+        let loads = self.node_loads.latest().unwrap_or_default();
+        let reached = database_limits::find(&view, &config, &loads.factors.full)?;
+        findings.extend(reached.into_iter().map(Finding::DatabaseLimit));
         let tracker = {
             let mut tracker = self.cache.tracker.lock();
             tracker.update(view.workers()?, now_ms());

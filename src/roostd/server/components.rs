@@ -11,7 +11,7 @@ use roost_cluster::method_table::MethodTable;
 use roost_cluster::raft_node::RaftNode;
 use roost_cluster::rpc::component::{Component, limited};
 use roost_config::Config;
-use roost_milvus::access::{GrantService, GrantSweeper, RootUserTask};
+use roost_milvus::access::{GrantService, GrantSweeper, OverlapEnder, RootUserTask};
 use roost_milvus::inspect::readiness::NodeHealth;
 use roost_milvus::nodes::proxy::SessionPrefix;
 use roost_milvus::nodes::{PublishMode, SessionService, SessionTask, VersionGate, WorkerWatchHub, worker_series};
@@ -22,11 +22,13 @@ use roost_milvus::services::NodeServices;
 use roost_platform::process::series::on_scrape;
 use roost_platform::process::shutdown::Shutdown;
 use roost_state_machine::pb::access::access_server::AccessServer;
+use roost_state_machine::pb::access::ceilings_server::CeilingsServer;
 use roost_state_machine::pb::access::operators_server::OperatorsServer;
 use roost_state_machine::pb::session::session_server::SessionServer;
 use roost_state_machine::pb::tso::timestamp_server::TimestampServer;
 use tonic::service::Routes;
 
+use super::ceiling_service::CeilingService;
 use super::etcd::EtcdSettings;
 use super::operator_service::OperatorService;
 use crate::gateway::dataplane::{DataPlane, ProxyPool};
@@ -69,10 +71,11 @@ impl Component for TsoComponent {
     }
 }
 
-/// Users, roles and grants.
+/// Users, roles, grants and ceilings.
 pub(super) struct AccessControl {
     service: GrantService,
     operators: OperatorService,
+    ceilings: CeilingService,
     root_user: Arc<RootUserTask>,
 }
 
@@ -87,6 +90,7 @@ impl AccessControl {
                 security: security.clone(),
             },
             operators: OperatorService(services.metastore.clone()),
+            ceilings: CeilingService(services.metastore.clone()),
             root_user: RootUserTask::new(services.hasher.clone(), security.clone()),
         }
     }
@@ -94,17 +98,18 @@ impl AccessControl {
 
 impl Component for AccessControl {
     fn methods(&self) -> &'static [MethodTable] {
-        &[GrantService::METHODS, OperatorService::METHODS]
+        &[GrantService::METHODS, OperatorService::METHODS, CeilingService::METHODS]
     }
 
     fn add_routes(&self, routes: Routes) -> Routes {
         routes
             .add_service(limited!(AccessServer<_>, self.service.clone()))
             .add_service(limited!(OperatorsServer<_>, self.operators.clone()))
+            .add_service(limited!(CeilingsServer<_>, self.ceilings.clone()))
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        vec![Arc::new(GrantSweeper), self.root_user.clone()]
+        vec![Arc::new(GrantSweeper), Arc::new(OverlapEnder), self.root_user.clone()]
     }
 
     /// Calls refresh the policy cache on demand. This task only keeps their backlog of changes small.

@@ -7,7 +7,9 @@ use std::sync::LazyLock;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// The labels of Milvus' metrics that hold the name of a database or collection.
+/// The metrics whose labels may hold names.
+const NAMING_PREFIXES: [&str; 2] = ["milvus_", "roost_database_"];
+/// The labels of these metrics that hold the name of a database or collection.
 const NAME_LABELS: [&str; 3] = ["db_name", "collection_name", "name"];
 /// The values of these labels that every cluster has, in their quotes.
 const COMMON_NAMES: [&str; 3] = ["\"default\"", "\"cluster\"", "\"(other)\""];
@@ -23,7 +25,8 @@ pub(super) fn hide_names(text: String) -> String {
         _ => label.to_owned(),
     };
     let hide_line = |line: &str| {
-        let (metric, rest) = line.split_once('{').filter(|(metric, _)| metric.starts_with("milvus_"))?;
+        let has_names = NAMING_PREFIXES.iter().any(|prefix| line.starts_with(prefix));
+        let (metric, rest) = line.split_once('{').filter(|_| has_names)?;
         let (labels, value) = rest.split_once('}')?;
         let labels: Vec<String> = labels.split(',').map(hide_label).collect();
         Some(format!("{metric}{{{}}}{value}\n", labels.join(",")))
@@ -88,6 +91,7 @@ mod tests {
                      milvus_a{db_name=\"hr\",collection_name=\"staff\"} 3\n";
         let hidden = hide_names(named.into());
         assert!(["hr", "pay", "staff"].iter().all(|name| !hidden.contains(name)), "{hidden}");
+        assert!(!hide_names("roost_database_calls_total{db_name=\"hr\"} 1\n".into()).contains("hr"));
         let lines = Vec::from_iter(hidden.lines());
         assert!(lines[0] != lines[1] && lines[0].ends_with("\"} 3"), "{hidden}");
     }

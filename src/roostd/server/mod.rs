@@ -17,6 +17,7 @@
 //! addresses, and also on loopback if user authorization is enabled.
 
 mod admission;
+mod ceiling_service;
 mod components;
 mod config_command;
 mod console;

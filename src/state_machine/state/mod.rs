@@ -41,6 +41,8 @@
 //! | 0x20 | database              | id i64                      | `Database`       |
 //! | 0x21 | database name         | name                        | `Reference`      |
 //! | 0x22 | database use          | database i64                | `DatabaseUse`    |
+//! | 0x23 | resource group's database | group n, database i64   | `Present`        |
+//! | 0x24 | previous password     | user                        | `PreviousPassword` |
 //! | 0x30 | collection            | id i64                      | `Collection`     |
 //! | 0x31 | collection name       | database i64, name          | `Reference`      |
 //! | 0x32 | database's collection | database, collection i64    | `Present`        |
@@ -209,8 +211,8 @@ pub use catalog::collection::{
 };
 pub use catalog::collection::{CollectionChange, CreateCollection, DropCollection};
 pub use catalog::collection::{closing, undrop};
-pub use catalog::database::max_collections;
 pub use catalog::database::{AlterDatabase, CreateDatabase, DropDatabase};
+pub use catalog::database::{Ceiling, SetCeilings, max_collections};
 pub use catalog::file_resource::FileResourceCommand;
 pub use catalog::index::{AdvanceReplacement, ReplaceIndex, ReplacementStep, SUCCESSOR_SUFFIX};
 pub use catalog::index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};

@@ -8,8 +8,11 @@ mod exemptions;
 #[cfg(target_os = "linux")]
 mod memory;
 mod operators;
+mod overlap;
 mod secrets;
 mod stale_proxy;
+mod tenant;
+mod tenant_calls;
 
 use std::convert::Infallible;
 

@@ -48,7 +48,7 @@ async fn each_role_has_its_commands() {
     cluster.client(1).milvus.create_collection(as_root(new_collection("books").into_inner())).await.unwrap();
     assert!(run_as(&cluster, 1, "vera", "collection list").await.ok().stdout.contains("books"));
     let nouns = "member alarm event db alias segment index compaction task import-job gc load group channel user role \
-                 grant broadcast quota node operator";
+                 grant broadcast quota node operator ceiling";
     let others = ["cluster status", "doctor", "config show", "state hash --all", "collection describe books"];
     for line in nouns.split(' ').map(|noun| format!("{noun} list")).chain(others.map(String::from)) {
         let stdout = run_as(&cluster, 1, "vera", &format!("-o json {line}")).await.ok().stdout;

@@ -16,13 +16,15 @@
 //! - `storage_v3`: deletes, statistics and TEXT files of segments with manifests;
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
 //! - `replace_index`: an index is replaced under searches;
-//! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for.
+//! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for;
+//! - `ceilings`: the groups and the memory of a database.
 
 mod announced;
 mod backfill;
 mod backlog;
 mod backup;
 mod caches;
+mod ceilings;
 mod files;
 mod flush;
 mod garbage;

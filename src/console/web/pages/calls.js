@@ -1,9 +1,9 @@
-// The calls of the last minutes, by method and by user, and the slow ones with their phases.
+// The calls of the last minutes, by method, database and user, and the slow ones with their phases.
 
 import { chart, sparkline } from "../chart.js";
 import { status } from "../cluster.js";
 import { h } from "../dom.js";
-import { count, latency, short, sum } from "../format.js";
+import { bytes, count, latency, short, sum } from "../format.js";
 import { read } from "../live.js";
 import { filter, withFilters } from "../route.js";
 import {
@@ -25,11 +25,13 @@ import {
 
 const MINUTES_MAX = 15;
 const ROWS = 20;
+const FILTERS = ["method", "database", "user"];
 const PHASE_STYLES = ["first", "second", "third"];
 
 export function calls() {
-  const found = recentCalls({ method: filter("method"), user: filter("user"), all: Boolean(filter("all")) });
-  const chosen = ["method", "user"].filter(filter).map(chosenFilter);
+  const filters = Object.fromEntries(FILTERS.map((name) => [name, filter(name)]));
+  const found = recentCalls({ ...filters, all: Boolean(filter("all")) });
+  const chosen = FILTERS.filter(filter).map(chosenFilter);
   const scope = choice("all", "Which calls", [
     ["", "Work"],
     ["yes", "With housekeeping"],
@@ -44,6 +46,7 @@ export function calls() {
         "By method",
         counts(clientsFirst(found.methods), "Method", (one) => [narrowing("method", one.method), detail(one.service)]),
       ),
+      card("By database", byDatabase(found.databases)),
       card(
         "By user",
         counts(found.users, "User", (one) => (one.user ? narrowing("user", one.user) : "no name")),
@@ -121,8 +124,20 @@ function latencyChart(found) {
   ]);
 }
 
-/** @template {CallCounts} Row @param {Row[]} rows @param {string} title @param {(row: Row) => Child} name */
-function counts(rows, title, name) {
+/** @param {Calls["databases"]} databases */
+function byDatabase(databases) {
+  return counts(databases, "Database", (one) => narrowing("database", one.database), [
+    ["Rows written", (one) => count(one.written_rows), "number"],
+    ["Received", (one) => [bytes(one.received_bytes), detail(`${bytes(one.sent_bytes)} sent`)], "number"],
+  ]);
+}
+
+/**
+ * @template {CallCounts} Row
+ * @param {Row[]} rows @param {string} title @param {(row: Row) => Child} name
+ * @param {import("../widgets.js").Column<Row>[]} more
+ */
+function counts(rows, title, name, more = []) {
   const alarming = (/** @type {number} */ value) => (value ? failure(count(value)) : "0");
   return firstRows(rows, "There were no calls.", [
     [title, (one) => [name(one), detail(failure(one.last_error && `Last error: ${one.last_error}`))], "wide"],
@@ -133,6 +148,7 @@ function counts(rows, title, name) {
     ["Denied", (one) => alarming(one.denied), "number"],
     ["Median", (one) => latency(one.p50_ms), "number"],
     ["p99", (one) => latency(one.p99_ms), "number"],
+    ...more,
   ]);
 }
 

@@ -48,6 +48,7 @@ function summary() {
     return ["All is well", `No problem with ${parts}. Checked at ${clock(data.checked_ms)}.`];
   }
   const all = counted(data.problems.length + data.omitted, "problem");
+  if (data.state === "Healthy") return ["The cluster is well", `${all} of single databases.`];
   const partial = data.complete ? "" : " Without a leader only the members are checked, so there may be more.";
   const title =
     data.state === "Unhealthy" ? "The cluster cannot serve all calls" : "The cluster works, but needs attention";
@@ -62,7 +63,9 @@ function cards(all) {
 
 /** @param {Problem} one @param {Problem[]} same All problems on the same card. */
 function problem(one, same) {
-  const tone = toneOf(one.state);
+  const isOfDatabase = one.state === "Healthy";
+  const tone = toneOf(isOfDatabase ? "Degraded" : one.state);
+  const label = pill(tone, isOfDatabase ? "One database" : one.state);
   const sinceMs = Math.min(...same.map((each) => each.since_ms));
   const since = h("span.muted", {}, `since ${clock(sinceMs)}, for ${duration(now() - sinceMs)}`);
   const more = same.length > 1 && h("span.muted", {}, ` (and ${same.length - 1} more like it)`);
@@ -73,7 +76,7 @@ function problem(one, same) {
   return h(
     `article.card.problem.${tone}`,
     { "data-key": `${one.kind} ${one.subject}`, "data-kind": one.kind },
-    h("header", {}, h("h2", {}, sentence(one.title), more), h("div.tools", {}, since, pill(tone, one.state))),
+    h("header", {}, h("h2", {}, sentence(one.title), more), h("div.tools", {}, since, label)),
     h(
       "dl",
       {},

@@ -3,8 +3,10 @@
 //!
 //! - this file: the quotas from settings and properties, and how much an import may still add
 //! - `usage`: the disk usage of all scopes, and the scopes that are full
+//! - `loaded`: the same for the loaded memory of the databases that have a ceiling for it
 //! - `tracker`: keeps the usage up to date on the leader, from state machine events
 
+mod loaded;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -20,17 +22,17 @@ pub use usage::DiskQuotaUsage;
 
 use roost_config::{QuotaConfig, WriteProtections};
 use roost_state_machine::pb::store;
-use roost_state_machine::state::View;
 use roost_state_machine::state::engine::tables::SEGMENT_TOTALS;
+use roost_state_machine::state::{Ceiling, View};
 
 const MIB: f64 = 1_048_576.0;
 
-/// Properties that override the configured quotas, in MiB. The last two are properties of the collection.
+/// Properties that lower the operator's quotas, in MiB. The last two are properties of the collection.
 const DATABASE_QUOTA_KEY: &str = "database.diskQuota.mb";
 const COLLECTION_QUOTA_KEY: &str = "collection.diskProtection.diskQuota.mb";
 const PARTITION_QUOTA_KEY: &str = "partition.diskProtection.diskQuota.mb";
 
-/// The scopes that have exhausted their disk quota.
+/// The scopes that have exhausted their disk quota or their memory ceiling.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExhaustedScopes {
     pub cluster: bool,
@@ -38,31 +40,43 @@ pub struct ExhaustedScopes {
     pub collections: BTreeSet<i64>,
     /// Partitions by collection.
     pub partitions: BTreeMap<i64, BTreeSet<i64>>,
+    /// The loaded collections of each database that has reached its memory ceiling.
+    pub memory: BTreeMap<i64, BTreeSet<i64>>,
 }
 
 impl ExhaustedScopes {
     pub fn is_empty(&self) -> bool {
-        !self.cluster && self.databases.is_empty() && self.collections.is_empty() && self.partitions.is_empty()
+        *self == ExhaustedScopes::default()
     }
 }
 
-/// Returns the quota in bytes that a property sets. Invalid values are ignored.
-fn quota_override(properties: &[store::Property], key: &str) -> Option<f64> {
-    let mib: f64 = properties.iter().find(|property| property.key == key)?.value.parse().ok()?;
-    (mib >= 0.0).then_some(mib * MIB)
+/// Returns the operator's quota in bytes, unless a property is lower. Invalid values are ignored.
+fn lowered(quota: f64, properties: &[store::Property], key: &str) -> f64 {
+    let mib = properties.iter().find(|property| property.key == key).and_then(|own| own.value.parse::<f64>().ok());
+    mib.filter(|mib| *mib >= 0.0).map_or(quota, |mib| quota.min(mib * MIB))
 }
 
-fn database_quota(protections: &WriteProtections, properties: &[store::Property]) -> f64 {
-    quota_override(properties, DATABASE_QUOTA_KEY).unwrap_or_else(|| protections.disk.database.bytes())
+pub(super) fn database_quota(protections: &WriteProtections, row: &store::Database) -> f64 {
+    let quota = row.ceiling(Ceiling::Disk).map_or_else(|| protections.disk.database.bytes(), |bytes| bytes as f64);
+    lowered(quota, &row.properties, DATABASE_QUOTA_KEY)
 }
 
 fn collection_quota(protections: &WriteProtections, properties: &[store::Property]) -> f64 {
-    quota_override(properties, COLLECTION_QUOTA_KEY).unwrap_or_else(|| protections.disk.collection.bytes())
+    lowered(protections.disk.collection.bytes(), properties, COLLECTION_QUOTA_KEY)
 }
 
 /// Returns the quota of each of the collection's partitions.
 fn partition_quota(protections: &WriteProtections, properties: &[store::Property]) -> f64 {
-    quota_override(properties, PARTITION_QUOTA_KEY).unwrap_or_else(|| protections.disk.partition.bytes())
+    lowered(protections.disk.partition.bytes(), properties, PARTITION_QUOTA_KEY)
+}
+
+/// Returns the size of the files of a database's collections.
+pub(super) fn database_bytes(view: &View<'_>, database_id: i64) -> io::Result<i128> {
+    let mut bytes = 0;
+    for id in view.collection_ids(database_id, None, usize::MAX)? {
+        bytes += total_bytes(&SEGMENT_TOTALS.rows(view.as_ref(), &id, None, usize::MAX)?);
+    }
+    Ok(bytes)
 }
 
 /// A scope without files is never full, not even with a quota of 0.
@@ -78,7 +92,7 @@ fn total_bytes<'t>(totals: impl IntoIterator<Item = &'t store::SegmentTotals>) -
 /// Returns how many bytes an import may add to these partitions, or `None` without a quota. An empty list means all
 /// partitions. Sizes that other imports will need are not subtracted.
 ///
-/// The result depends only on the replicated state. If the cluster or the database has a quota, the sizes of all
+/// The result depends only on the replicated state. If the cluster or the database has a quota, the sizes of all its
 /// partitions are read.
 pub fn remaining_disk_quota(
     read: &dyn Read,
@@ -111,12 +125,12 @@ pub fn remaining_disk_quota(
 
     let database = view.database_by_id(collection.database_id)?.unwrap_or_default();
     let cluster_quota = protections.disk.cluster.bytes();
-    let database_quota = database_quota(protections, &database.properties);
-    if cluster_quota.is_finite() || database_quota.is_finite() {
+    let database_quota = database_quota(protections, &database);
+    if database_quota.is_finite() {
+        min_free = min_free.min(free(database_quota, database_bytes(&view, database.id)?));
+    }
+    if cluster_quota.is_finite() {
         let all = view.segments().all_totals()?;
-        let db_collections = BTreeSet::from_iter(view.collection_ids(collection.database_id, None, usize::MAX)?);
-        let in_database = all.iter().filter(|((collection, _), _)| db_collections.contains(collection));
-        min_free = min_free.min(free(database_quota, total_bytes(in_database.map(|(_, row)| row))));
         min_free = min_free.min(free(cluster_quota, total_bytes(all.iter().map(|(_, row)| row))));
     }
     Ok(min_free.is_finite().then_some(min_free as u64))

@@ -10,6 +10,7 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::engine::tables::SEGMENT_TOTALS;
 use roost_state_machine::state::{Event, View};
 
+use super::loaded::LoadedMemory;
 use super::{ExhaustedScopes, collection_quota, database_quota, is_full, partition_quota, total_bytes};
 
 /// The scopes whose usage must be reread.
@@ -21,7 +22,7 @@ pub struct StaleScopes {
 }
 
 impl StaleScopes {
-    /// Records what the event changes: sizes, properties, or the database of a collection.
+    /// Records what the event changes: sizes, properties, loads, or the database of a collection.
     pub fn record(&mut self, event: &Event) {
         match event {
             Event::DatabaseCreated { database_id, .. }
@@ -33,6 +34,8 @@ impl StaleScopes {
             | Event::CollectionAltered { collection_id, .. }
             | Event::CollectionRenamed { collection_id, .. }
             | Event::CollectionDropped { collection_id, .. }
+            | Event::LoadChanged { collection_id }
+            | Event::LoadEnded { collection_id }
             | Event::SegmentsChanged { collection_id }
             | Event::UnsortedSegmentsChanged { collection_id } => {
                 self.collections.insert(*collection_id);
@@ -58,6 +61,7 @@ pub struct DiskQuotaUsage {
     full: ExhaustedScopes,
     /// The number of deletes in L0 segments, by collection.
     deleted_rows: BTreeMap<i64, u64>,
+    loaded: LoadedMemory,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -82,7 +86,9 @@ impl DiskQuotaUsage {
         let mut usage = DiskQuotaUsage::default();
         for row in view.databases(None, usize::MAX)? {
             usage.set_database(row.id, Some(&row), protections);
+            usage.loaded.read_database(&view, row.id)?;
         }
+        usage.full.memory = usage.loaded.full();
         let totals = view.segments().all_totals()?;
         for partitions in totals.chunk_by(|((a, _), _), ((b, _), _)| a == b) {
             let Some(((id, _), _)) = partitions.first() else { continue };
@@ -100,7 +106,10 @@ impl DiskQuotaUsage {
         let view = View::new(read);
         for id in &stale.databases {
             self.set_database(*id, view.database_by_id(*id)?.as_ref(), protections);
+            self.loaded.read_database(&view, *id)?;
         }
+        self.loaded.read_collections(&view, &stale.collections)?;
+        self.full.memory = self.loaded.full();
         for id in &stale.collections {
             let totals = SEGMENT_TOTALS.page(read, id, None, usize::MAX)?;
             self.set_collection(*id, view.collection_by_id(*id)?.as_ref(), &totals, protections);
@@ -111,7 +120,7 @@ impl DiskQuotaUsage {
     /// Sets the quota of a database. The row of a dropped database is `None`.
     fn set_database(&mut self, id: i64, row: Option<&store::Database>, protections: &WriteProtections) {
         match row {
-            Some(row) => self.database_quotas.insert(id, database_quota(protections, &row.properties)),
+            Some(row) => self.database_quotas.insert(id, database_quota(protections, row)),
             None => self.database_quotas.remove(&id),
         };
         self.refresh_database(id, protections);

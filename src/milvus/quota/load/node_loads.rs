@@ -47,11 +47,11 @@ impl NodeLoads {
         *self.snapshot.lock() = snapshot.map(Arc::new);
     }
 
-    /// The distinct denials that affect any scope.
+    /// The distinct denials that the state of the cluster causes. The quotas of single databases are not among them.
     pub fn denials(&self) -> Vec<Denial> {
         let Some(latest) = self.latest() else { return Vec::new() };
         let mut denials: Vec<Denial> = latest.factors.throttled.values().filter_map(RateFactor::denial).collect();
-        denials.extend((!latest.factors.full.is_empty()).then_some(DISK_QUOTA_DENIAL));
+        denials.extend(latest.factors.full.cluster.then_some(DISK_QUOTA_DENIAL));
         denials.sort_unstable();
         denials.dedup();
         denials

@@ -102,7 +102,7 @@ fn rates_do_not_fall_below_their_minimum() {
     quota.dml.insert_min = QuotaRate::from(2.0);
     quota.dml.delete.collection = QuotaRate::from(1.0);
     quota.dml.delete_min = QuotaRate::from(2.0);
-    let least = [(RateType::DmlInsert, 4.0 * 1_048_576.0)].into();
+    let least = [(RateType::DmlInsert, 1_048_576.0), (RateType::DmlDelete, f64::MAX)].into();
     let collections =
         [(1, CollectionLimits::default()), (2, CollectionLimits { min_rates: least, ..CollectionLimits::default() })]
             .into();
@@ -117,7 +117,7 @@ fn rates_do_not_fall_below_their_minimum() {
     };
     assert_eq!(rates(0.5, 1), (2.0, 0.5), "a share of 4 and a whole of 0.5");
     assert_eq!(rates(0.1, 1), (1.0, 0.5));
-    assert_eq!(rates(0.1, 2), (2.0, 0.5), "its own");
+    assert_eq!(rates(0.1, 2), (0.5, 0.5), "its own, if that is lower");
     assert_eq!(rates(0.0, 1), (0.0, 0.0), "a denial is one");
 }
 

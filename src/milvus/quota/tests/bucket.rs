@@ -85,3 +85,12 @@ proptest! {
         prop_assert_eq!(buckets.try_acquire(&patient, now + 10_000), Ok(()));
     }
 }
+
+#[test]
+fn a_large_call_passes_and_the_next_waits_for_its_debt() {
+    let mut buckets = TokenBuckets::default();
+    let search = request(RateType::DqlSearch, RateScope::Database, 1, 10.0);
+    assert!(buckets.try_acquire_many(search, 50, 0).is_ok());
+    assert!(buckets.try_acquire_many(search, 1, 4000).is_err());
+    assert!(buckets.try_acquire_many(search, 1, 4100).is_ok());
+}

@@ -314,7 +314,7 @@ fn catalog() -> tree::CatalogLimits {
     };
     let collections = [(10, own(&[], &[])), (11, own(&[(RateType::DqlQuery, 9.0)], &[110, 111]))].into();
     [
-        (1, tree::DatabaseLimits { denials: vec![], collections }),
+        (1, tree::DatabaseLimits { collections, ..Default::default() }),
         (2, tree::DatabaseLimits { denials: vec![], ..Default::default() }),
     ]
     .into()
@@ -349,6 +349,21 @@ fn the_tree_names_every_database_and_what_is_limited_below() {
     let properties = [("collection.insertRate.max.mb", "2"), ("collection.queryRate.max.qps", "-1"), ("x", "1")]
         .map(|(key, value)| store::Property { key: key.into(), value: value.into() });
     assert_eq!(tree::overrides(&properties), [(RateType::DmlInsert, 2_097_152.0)].into());
+}
+
+#[test]
+fn a_ceiling_replaces_the_rate_of_databases_and_a_property_only_lowers_that_of_collections() {
+    let quota = settings("{enabled: true, dql: {enabled: true, query: {database: 30, collection: 3}}}");
+    let mut catalog = catalog();
+    catalog.get_mut(&1).unwrap().rates = [(RateType::DqlQuery, 50.0), (RateType::DmlInsert, 7.0)].into();
+    let mut factors = load::WriteLimits::default();
+    factors.full.memory.insert(1, [10].into());
+    let input = tree::LimiterTreeInput { quota: &quota, disk_full: false, proxies: 1, factors: &factors };
+    let root = tree::build(input, &catalog);
+    let rate = |path: &[i64], kind| rates_at(&root, path).unwrap()[&kind];
+    assert_eq!([&[1][..], &[2], &[1, 11]].map(|path| rate(path, RateType::DqlQuery)), [50.0, 30.0, 3.0]);
+    assert_eq!(rate(&[1], RateType::DmlInsert), 7.0, "although quota.dml.enabled is false");
+    assert_eq!([10, 11].map(|id| rate(&[1, id], RateType::DmlInsert)), [0.0, f64::MAX], "only 10 is loaded");
 }
 
 /// Regression: databases that were not read before the limit was reached were missing, so proxies forgot their limits.

@@ -9,6 +9,7 @@ use roost_config::{QueryConfig, SegmentPolicy};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::serving::{PlanLoadResponse, Recovery};
 use roost_state_machine::pb::store::{self, LoadType};
+use roost_state_machine::state::serving::load::allowed_groups;
 use roost_state_machine::state::{LoadSettings, View};
 
 use super::super::action::Action;
@@ -152,7 +153,9 @@ impl ControlLoop<'_> {
 /// Returns the load that a request without parameters would create. Its replicas are numbered from 1.
 fn default_load(view: &View<'_>, row: &store::Collection, settings: &QueryConfig) -> Result<store::Load, CallError> {
     let database = view.database_by_id(row.database_id)?.unwrap_or_default();
-    let groups = settings.cluster_replicas().effective(LoadSettings::default(), row, &database).resolve(&[])?;
+    let cluster = settings.cluster_replicas();
+    let groups = cluster.effective(LoadSettings::default(), row, &database).resolve(&[])?;
+    let groups = allowed_groups::place(view.as_ref(), &database, groups, &cluster)?;
     let replicas = (1..).zip(groups).map(|(id, resource_group)| store::Replica { id, resource_group }).collect();
     Ok(store::Load { collection_id: row.id, r#type: LoadType::Collection.into(), replicas, ..Default::default() })
 }

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use roost_milvus::access::rest_routes::REST_ROUTES;
 
+use super::databases::CallKind;
+
 /// Probe and keep-alive methods of any service.
 const PERIODIC: [&str; 8] = [
     "CheckHealth",
@@ -28,6 +30,7 @@ pub struct CallMethod {
     pub(super) is_housekeeping: bool,
     /// Whether calls block by design, which makes their latency meaningless.
     pub(super) is_long_poll: bool,
+    pub(super) kind: CallKind,
 }
 
 impl CallMethod {
@@ -40,11 +43,12 @@ impl CallMethod {
             name: name.to_owned(),
             is_housekeeping: is_roost_read || PERIODIC.contains(&name),
             is_long_poll: is_long_poll || LONG_POLLS.contains(&path),
+            kind: CallKind::of(name),
         }
     }
 
-    fn rest(service: &str, name: String) -> Self {
-        CallMethod { service: service.to_owned(), name, is_housekeeping: false, is_long_poll: false }
+    fn rest(service: &str, name: String, kind: CallKind) -> Self {
+        CallMethod { service: service.to_owned(), name, is_housekeeping: false, is_long_poll: false, kind }
     }
 
     /// Returns the name used in metric labels and spans.
@@ -72,8 +76,12 @@ pub(super) struct MethodCatalog {
 impl MethodCatalog {
     pub fn new(mut methods: Vec<CallMethod>) -> Self {
         let other_rest = methods.len();
-        methods.push(CallMethod::rest("rest", "other".to_owned()));
-        methods.extend(REST_ROUTES.iter().map(|route| CallMethod::rest(route.version, route.name.to_owned())));
+        methods.push(CallMethod::rest("rest", "other".to_owned(), CallKind::Other));
+        methods.extend(
+            REST_ROUTES
+                .iter()
+                .map(|route| CallMethod::rest(route.version, route.name.to_owned(), CallKind::of(route.method))),
+        );
         let routes = methods.iter().enumerate().skip(other_rest);
         let rest = routes.map(|(index, method)| (format!("/{}", method.full_name()), index)).collect();
         MethodCatalog { methods, rest, other_rest }

@@ -57,7 +57,7 @@ impl Drop for ForwardedRecord {
             return;
         };
         let took_us = timeline.advance(Instant::now());
-        let RecorderContext { catalog, slow, tracer } = self.ctx.as_ref();
+        let RecorderContext { catalog, slow, tracer, .. } = self.ctx.as_ref();
         let info = &catalog.methods[self.method];
         let result = &self.result.take().unwrap_or_else(|| RecordedResult::cancelled(info.is_long_poll));
         let call =

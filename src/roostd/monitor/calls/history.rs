@@ -1,7 +1,9 @@
 //! Call statistics: the last 15 minutes in fixed time steps, and totals since startup for the metrics.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use super::databases::{DatabaseTotals, OTHER_DATABASES};
 use super::stats::CallStats;
 use super::user_name::UserName;
 
@@ -11,16 +13,19 @@ pub(super) const MINUTES_MAX: u32 = 15;
 const STEPS_MAX: u64 = MINUTES_MAX as u64 * 60_000 / STEP_MS;
 /// With authorization off, callers can use any user name. Users beyond this limit are grouped as "(other)".
 const USERS_MAX: usize = 64;
-/// Maximum number of (method, user) pairs in one step, beyond which users are grouped in the same way.
+/// Maximum number of keys in one step, beyond which users are grouped in the same way.
 const STEP_KEYS_MAX: usize = 256;
+/// Beyond this number, databases are grouped too.
+const STEP_DATABASE_KEYS_MAX: usize = 1024;
 
 /// The key by which calls are aggregated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CallKey {
     /// The index in the method catalog.
     pub method: usize,
     pub is_housekeeping: bool,
     pub user: UserName,
+    pub database: Option<Arc<str>>,
 }
 
 #[derive(Default)]
@@ -29,6 +34,7 @@ pub(super) struct CallHistory {
     pub steps: BTreeMap<u64, BTreeMap<CallKey, CallStats>>,
     /// Keyed by method index.
     pub totals: BTreeMap<usize, CallStats>,
+    pub databases: DatabaseTotals,
     /// The step to which calls are currently added.
     current: u64,
     /// The last active step of each individually tracked user.
@@ -46,6 +52,9 @@ impl CallHistory {
             } else {
                 key.user = UserName::other();
             }
+        }
+        if key.database.is_some() && step.len() >= STEP_DATABASE_KEYS_MAX && !step.contains_key(&key) {
+            key.database = Some(OTHER_DATABASES.clone());
         }
         step.entry(key).or_default().add(stats);
     }
@@ -69,7 +78,7 @@ mod tests {
     fn call(history: &mut CallHistory, method: usize, user: &str) {
         let mut stats = CallStats::default();
         stats.record(&RecordedResult::OK, Some(100));
-        history.add(CallKey { method, is_housekeeping: false, user: UserName::new(user) }, &stats);
+        history.add(CallKey { method, is_housekeeping: false, user: UserName::new(user), database: None }, &stats);
     }
 
     fn calls_of(history: &CallHistory, user: &str) -> u64 {

@@ -10,6 +10,7 @@ use prometheus_client::metrics::MetricType;
 use roost_platform::process::metrics::Metrics;
 
 use super::catalog::CallMethod;
+use super::databases::DatabaseMetrics;
 use super::outcome::CallOutcome;
 use super::recorder::CallRecorder;
 use super::stats::CallStats;
@@ -38,6 +39,7 @@ pub(super) fn register(recorder: &Arc<CallRecorder>, metrics: &Metrics) {
     metrics.register_unprefixed(|registry| registry.register_collector(Box::new(DdlRequests(recorder.clone()))));
     metrics.register(|registry| {
         registry.register_collector(Box::new(Responses(recorder.clone())));
+        registry.register_collector(Box::new(DatabaseMetrics(recorder.clone())));
         if let Some(queue) = &recorder.ctx.tracer.queue {
             registry.register("spans_exported", "Spans that the collector has taken", queue.exported.clone());
             registry.register("spans_dropped", "Spans that did not reach the collector", queue.dropped.clone());
@@ -110,14 +112,7 @@ fn function_name(info: &CallMethod) -> Option<&'static str> {
 
 /// Returns each bucket's upper bound and non-cumulative count.
 fn ddl_buckets(stats: &CallStats) -> Vec<(f64, u64)> {
-    let bounds = (0..DDL_BUCKETS).map(|power| 2f64.powi(power)).chain([f64::INFINITY]);
-    let mut buckets: Vec<(f64, u64)> = bounds.map(|bound| (bound, 0)).collect();
-    for (_, to_ms, count) in stats.buckets() {
-        if let Some((_, sum)) = buckets.iter_mut().find(|(bound, _)| to_ms <= *bound) {
-            *sum += count;
-        }
-    }
-    buckets
+    stats.histogram((0..DDL_BUCKETS).map(|power| 2f64.powi(power)).chain([f64::INFINITY]))
 }
 
 impl fmt::Debug for Responses {

@@ -4,9 +4,12 @@
 //! the `CallHistory`, which serves `/metrics` and `ListCalls`. Slow calls also go to the `SlowLog`, and sampled calls
 //! to the span exporter.
 //!
-//! A fast, unsampled call writes only to its thread's shard. [`roost_platform::trace`] times the phases of a call.
+//! A client's call also counts for its database, with its rows and bytes (`databases`).
+//!
+//! A fast, unsampled call locks only its thread's shard. [`roost_platform::trace`] times the phases of a call.
 
 mod catalog;
+mod databases;
 mod exporter;
 mod forwarded;
 mod history;
@@ -26,6 +29,7 @@ pub use forwarded::ForwardedRecord;
 pub use outcome::{CallOutcome, RecordedResult};
 pub use recorder::{CallRecord, CallRecorder, IncomingCall};
 pub use service::CallService;
+pub use stats::Traffic;
 
 use super::finding::now_ms;
 

@@ -1,8 +1,8 @@
 //! Records every call in the shard of the thread that started it, so that threads do not contend on shared memory.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use http::HeaderMap;
@@ -11,16 +11,17 @@ use roost_config::Config;
 use roost_platform::trace::{self, CallPhase, Timeline};
 
 use super::catalog::{CallMethod, MethodCatalog};
+use super::databases::{CallKind, DatabaseNames, OTHER_DATABASES};
 use super::history::{CallHistory, CallKey};
 use super::outcome::RecordedResult;
 use super::slow::SlowLog;
 use super::spans::{CallTrace, Tracer};
-use super::stats::CallStats;
+use super::stats::{CallStats, Traffic};
 use super::user_name::UserName;
 
 /// Threads beyond this number share shards.
 const SHARDS: usize = 16;
-/// Maximum number of users per method that a shard tracks within a time step. The lookup is a linear scan.
+/// Maximum number of keys per method up to which a shard tracks users within a time step. The lookup is a linear scan.
 const SHARD_USERS_MAX: usize = 65;
 
 /// Records the calls of one node.
@@ -35,6 +36,7 @@ pub(super) struct RecorderContext {
     pub catalog: MethodCatalog,
     pub slow: SlowLog,
     pub tracer: Tracer,
+    databases: DatabaseNames,
 }
 
 /// The alignment keeps shards and their reference counts in separate cache lines.
@@ -80,6 +82,7 @@ impl CallRecorder {
             catalog: MethodCatalog::new(methods),
             slow: SlowLog::default(),
             tracer: Tracer::new(config),
+            databases: DatabaseNames::default(),
         };
         let ctx = Arc::new(ctx);
         let shards = std::array::from_fn(|_| Arc::new(Shard { ctx: ctx.clone(), state: Mutex::default() }));
@@ -109,8 +112,17 @@ impl CallRecorder {
         let is_housekeeping = info.is_housekeeping || is_operator_read;
         let (trace, timeline) = self.ctx.tracer.begin(headers, !is_housekeeping && !info.is_long_poll);
         let shard = self.shards[current_shard()].clone();
-        let slot = shard.state.lock().insert(CallKey { method, is_housekeeping, user: UserName::new(user) });
-        (CallRecord { shard, slot, source, trace, timeline: None, result: None }, timeline)
+        let key = CallKey { method, is_housekeeping, user: UserName::new(user), database: None };
+        let slot = shard.state.lock().insert(key);
+        let request_bytes = OnceLock::new();
+        let reply = Traffic::default();
+        (CallRecord { shard, slot, source, trace, timeline: None, result: None, request_bytes, reply }, timeline)
+    }
+
+    /// Ends the series of the databases that were dropped.
+    pub(super) fn retain_databases(&self, exists: impl Fn(&str) -> bool) {
+        let names = self.ctx.databases.retain(exists);
+        self.history().databases.retain(|(name, _), _| names.contains(name) || *name == *OTHER_DATABASES);
     }
 
     /// Merges the finished calls of all shards into the history and returns it.
@@ -118,8 +130,12 @@ impl CallRecorder {
         let mut history = self.history.lock();
         for shard in &self.shards {
             let finished = std::mem::take(&mut shard.state.lock().finished);
-            for (key, stats) in finished.iter().flatten() {
-                history.add(*key, stats);
+            for (key, stats) in finished.into_iter().flatten() {
+                if let Some(database) = key.database.clone() {
+                    let kind = self.ctx.catalog.methods[key.method].kind;
+                    history.databases.entry((database, kind)).or_default().add(&stats);
+                }
+                history.add(key, &stats);
             }
         }
         history.advance(super::now_ms());
@@ -183,6 +199,9 @@ pub struct CallRecord {
     /// `None` while the call's trace scope owns the timeline.
     timeline: Option<Timeline>,
     result: Option<RecordedResult>,
+    /// Set together with the database.
+    request_bytes: OnceLock<u64>,
+    reply: Traffic,
 }
 
 impl CallRecord {
@@ -192,6 +211,26 @@ impl CallRecord {
         {
             key.user = UserName::new(user);
         }
+    }
+
+    /// Counts the call for a database, if that exists.
+    pub fn set_database(&self, name: &str, request_bytes: u64, exists: impl FnOnce() -> bool) {
+        let Some(name) = self.shard.ctx.databases.resolve(name, exists) else { return };
+        if let Some(key) = &mut self.shard.state.lock().in_flight[self.slot] {
+            key.database = Some(name);
+        }
+        _ = self.request_bytes.set(request_bytes);
+    }
+
+    /// Whether the call counts for a database, and its reply says how many rows it has written.
+    pub fn writes_rows(&self) -> bool {
+        let method = || self.shard.state.lock().in_flight[self.slot].as_ref().map(|key| key.method);
+        self.request_bytes.get().is_some()
+            && method().is_some_and(|method| self.shard.ctx.catalog.methods[method].kind == CallKind::Write)
+    }
+
+    pub fn add_to_reply(&mut self, traffic: Traffic) {
+        self.reply.add(traffic);
     }
 
     /// Takes the timeline from the trace scope, so that the record can move into the response body.
@@ -214,12 +253,16 @@ impl Drop for CallRecord {
         let mut timeline =
             self.timeline.take().or_else(trace::take_timeline).unwrap_or_else(|| Timeline::new(now, None, false));
         let took_us = timeline.advance(now);
-        let RecorderContext { catalog, slow, tracer } = self.shard.ctx.as_ref();
+        let RecorderContext { catalog, slow, tracer, .. } = self.shard.ctx.as_ref();
         let mut state = self.shard.state.lock();
         let Some(key) = state.remove(self.slot) else { return };
         let info = &catalog.methods[key.method];
         let result = &self.result.take().unwrap_or_else(|| RecordedResult::cancelled(info.is_long_poll));
-        state.stats_mut(key).record(result, (!info.is_long_poll).then_some(took_us));
+        let stats = state.stats_mut(key.clone());
+        stats.record(result, (!info.is_long_poll).then_some(took_us));
+        if let Some(&received_bytes) = self.request_bytes.get() {
+            stats.traffic.add(Traffic { received_bytes, ..self.reply });
+        }
         drop(state);
         let is_slow = !info.is_long_poll && slow.is_slow(took_us);
         if is_slow || self.trace.is_sampled() {
@@ -229,7 +272,7 @@ impl Drop for CallRecord {
             let call = FinishedCall { info, user, source, result, took_us, timeline: &timeline, trace };
             tracer.end(&call);
             if is_slow {
-                slow.record(key, &call);
+                slow.record(key.clone(), &call);
             }
         }
     }

@@ -72,7 +72,10 @@ impl CallService {
             self.recorder.configure(&self.config.get());
             let remaining = Duration::from_millis(STEP_MS - now_ms() % STEP_MS);
             let _ = tokio::time::timeout(remaining, changes.changed()).await;
-            drop(self.recorder.history());
+            // This also merges the shards. A node that cannot read its tables keeps all names.
+            let view = self.raft.view().ok();
+            self.recorder
+                .retain_databases(|name| !matches!(view.as_ref().map(|view| view.database(name)), Some(Ok(None))));
         }
     }
 }

@@ -13,11 +13,28 @@ const DROPPED_BITS: u32 = 21;
 const FIRST_BITS: u32 = (1.0_f32 / 64.0).to_bits() >> DROPPED_BITS;
 const BUCKETS: usize = 96;
 
+/// The rows and bytes of calls about a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    pub written_rows: u64,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+}
+
+impl Traffic {
+    pub(super) fn add(&mut self, other: Traffic) {
+        self.written_rows = self.written_rows.saturating_add(other.written_rows);
+        self.received_bytes = self.received_bytes.saturating_add(other.received_bytes);
+        self.sent_bytes = self.sent_bytes.saturating_add(other.sent_bytes);
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CallStats {
     /// In the order of [`CallOutcome`].
     pub outcomes: [u64; 5],
     pub sum_us: u64,
+    pub traffic: Traffic,
     /// Only the range of used buckets is stored, because a method's latencies are usually close together.
     first_bucket: usize,
     buckets: Vec<u64>,
@@ -42,6 +59,7 @@ impl CallStats {
             *total = total.saturating_add(count);
         }
         self.sum_us = self.sum_us.saturating_add(other.sum_us);
+        self.traffic.add(other.traffic);
         self.add_buckets(other.first_bucket, &other.buckets);
         if other.last_error > self.last_error {
             self.last_error.clone_from(&other.last_error);
@@ -77,6 +95,17 @@ impl CallStats {
         (self.first_bucket..).zip(&self.buckets).map(move |(i, count)| (bound_ms(i), bound_ms(i + 1), *count))
     }
 
+    /// Returns each of these ascending upper bounds with its non-cumulative count.
+    pub fn histogram(&self, bounds_ms: impl IntoIterator<Item = f64>) -> Vec<(f64, u64)> {
+        let mut buckets: Vec<(f64, u64)> = bounds_ms.into_iter().map(|bound| (bound, 0)).collect();
+        for (_, to_ms, count) in self.buckets() {
+            if let Some((_, sum)) = buckets.iter_mut().find(|(bound, _)| to_ms <= *bound) {
+                *sum += count;
+            }
+        }
+        buckets
+    }
+
     /// Estimates a latency quantile. The error is less than the width of a bucket.
     fn quantile_ms(&self, quantile: f64) -> Option<f64> {
         let mut rank = quantile * self.buckets.iter().map(|count| *count as f64).sum::<f64>();
@@ -97,8 +126,9 @@ impl CallStats {
         let (last_error_ms, last_error) = last_error.unwrap_or_default();
         let first_bucket = self.first_bucket as u32;
         let buckets = self.buckets.clone();
-        let defaults = pb::Tally::default();
-        pb::Tally { ok, refused, denied, retry, error, last_error, last_error_ms, first_bucket, buckets, ..defaults }
+        let Traffic { written_rows, received_bytes, sent_bytes } = self.traffic;
+        let traffic = pb::Tally { written_rows, received_bytes, sent_bytes, ..pb::Tally::default() };
+        pb::Tally { ok, refused, denied, retry, error, last_error, last_error_ms, first_bucket, buckets, ..traffic }
     }
 
     /// Replaces the buckets with percentiles, for display to operators.
@@ -113,7 +143,9 @@ impl From<pb::Tally> for CallStats {
     fn from(mut proto: pb::Tally) -> Self {
         let first_bucket = (proto.first_bucket as usize).min(BUCKETS);
         proto.buckets.truncate(BUCKETS - first_bucket);
+        let pb::Tally { written_rows, received_bytes, sent_bytes, .. } = proto;
         CallStats {
+            traffic: Traffic { written_rows, received_bytes, sent_bytes },
             outcomes: [proto.ok, proto.refused, proto.denied, proto.retry, proto.error],
             sum_us: 0,
             first_bucket,

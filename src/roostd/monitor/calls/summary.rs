@@ -11,7 +11,7 @@ use super::slow::SLOW_CALLS_MAX;
 use super::stats::CallStats;
 use super::user_name::UserName;
 
-/// The calls of one method or one user.
+/// The calls of one method, user or database.
 #[derive(Clone)]
 struct Group {
     stats: CallStats,
@@ -45,13 +45,17 @@ pub(super) fn local(recorder: &CallRecorder, node: u64, request: &ListCallsReque
         catalog.iter().map(|method| request.method.as_ref().is_none_or(|name| method.matches_name(name))).collect();
     let user = request.user.as_deref().map(UserName::new);
     let filter = |key: &CallKey| {
-        method_matches[key.method] && (request.all || !key.is_housekeeping) && user.is_none_or(|user| user == key.user)
+        method_matches[key.method]
+            && (request.all || !key.is_housekeeping)
+            && user.is_none_or(|user| user == key.user)
+            && (request.database.is_none() || request.database.as_deref() == key.database.as_deref())
     };
     let count = step_count(request);
     let first = (request.end_ms / STEP_MS).saturating_sub(count as u64);
     let mut steps = vec![CallStats::default(); count];
     let mut methods = BTreeMap::new();
     let mut users = BTreeMap::new();
+    let mut databases = BTreeMap::new();
     for (step, entries) in recorder.history().steps.range(first..) {
         // This node's clock may be ahead.
         let step = (step - first).min(count as u64 - 1) as usize;
@@ -60,6 +64,9 @@ pub(super) fn local(recorder: &CallRecorder, node: u64, request: &ListCallsReque
             steps[step].add(stats);
             methods.entry(key.method).or_insert_with(|| Group::new(count)).add(step, stats, calls);
             users.entry(key.user).or_insert_with(|| Group::new(count)).add(step, stats, calls);
+            if let Some(database) = key.database.clone() {
+                databases.entry(database).or_insert_with(|| Group::new(count)).add(step, stats, calls);
+            }
         }
     }
     let mut slow = recorder.ctx.slow.calls(filter);
@@ -82,6 +89,10 @@ pub(super) fn local(recorder: &CallRecorder, node: u64, request: &ListCallsReque
             .map(|(user, group)| group.into_proto(user.as_str(), "", CallStats::to_proto))
             .collect(),
         slow,
+        databases: databases
+            .into_iter()
+            .map(|(name, group)| group.into_proto(&name, "", CallStats::to_proto))
+            .collect(),
     }
 }
 
@@ -91,6 +102,7 @@ pub(super) fn merge(request: &ListCallsRequest, parts: Vec<ListCallsResponse>) -
     let mut steps = vec![CallStats::default(); count];
     let mut methods = Vec::new();
     let mut users = Vec::new();
+    let mut databases = Vec::new();
     for part in parts {
         total.nodes.extend(part.nodes);
         total.in_flight = total.in_flight.saturating_add(part.in_flight);
@@ -100,11 +112,13 @@ pub(super) fn merge(request: &ListCallsRequest, parts: Vec<ListCallsResponse>) -
         }
         methods.extend(part.methods);
         users.extend(part.users);
+        databases.extend(part.databases);
     }
     total.nodes.sort_unstable();
     total.slow.sort_by_key(|call| Reverse(call.time_ms));
     total.slow.truncate(SLOW_CALLS_MAX);
     total.steps = steps.iter().map(CallStats::to_report).collect();
+    total.databases = merge_groups(databases, count);
     ListCallsResponse { methods: merge_groups(methods, count), users: merge_groups(users, count), ..total }
 }
 
@@ -140,7 +154,9 @@ mod tests {
         let catalog = ["/a.KV/Put", "/a.KV/Status"].map(|path| CallMethod::grpc(path, false, false));
         let recorder = CallRecorder::new(catalog.into(), &Config::default());
         for (method, user, step, us) in calls {
-            let key = CallKey { method: *method, is_housekeeping: *method == STATUS, user: UserName::new(user) };
+            let database = (*user == "ann").then(|| "shop".into());
+            let user = UserName::new(user);
+            let key = CallKey { method: *method, is_housekeeping: *method == STATUS, user, database };
             let mut history = recorder.history();
             let step = history.steps.entry((now_ms / STEP_MS).saturating_add_signed(*step)).or_default();
             step.entry(key).or_default().record(&RecordedResult::OK, Some(*us));
@@ -169,6 +185,11 @@ mod tests {
         assert_eq!((usual.nodes, usual.steps[1].p50_ms, usual.steps[11].ok), (vec![3, 7], None, 2));
         let put = usual.methods[0].tally.as_ref().unwrap();
         assert!((1.0..1.25).contains(&put.p50_ms.unwrap()) && (64.0..80.0).contains(&put.p99_ms.unwrap()), "{put:?}");
+        assert_eq!(names(&usual.databases), "shop=2");
+        assert_eq!(
+            names(&list(ListCallsRequest { database: Some("shop".into()), ..Default::default() }).users),
+            "ann=2"
+        );
         let total = ListCallsRequest { all: true, ..ListCallsRequest::default() };
         assert_eq!(
             names(&list(ListCallsRequest { user: Some("bob".into()), ..total.clone() }).methods),

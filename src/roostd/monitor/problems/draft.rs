@@ -21,6 +21,12 @@ pub(super) fn degraded(kind: &str, subject: impl Display) -> ProblemDraft {
     ProblemDraft(problem).state(HealthState::Degraded)
 }
 
+/// Starts a problem that concerns only the users of one database, and leaves the cluster healthy.
+pub(super) fn of_database(kind: &str, subject: impl Display, database: &str) -> ProblemDraft {
+    let draft = degraded(kind, subject).state(HealthState::Healthy);
+    ProblemDraft(Problem { database: Some(database.to_owned()), ..draft.0 })
+}
+
 impl ProblemDraft {
     pub fn state(self, state: HealthState) -> Self {
         ProblemDraft(Problem { state: state.name().to_owned(), ..self.0 })

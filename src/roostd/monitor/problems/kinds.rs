@@ -1,5 +1,7 @@
 //! The kinds of problem. A test writes their comments into `docs/reference/problems.md`.
 
+use crate::monitor::finding::HealthState;
+
 /// Defines a constant for each kind, and their list. Each kind needs two lines of comment: its meaning and its remedy.
 macro_rules! kinds {
     ($(#[doc = $meaning:literal] #[doc = $remedy:literal] $constant:ident = $name:literal,)*) => {
@@ -117,7 +119,7 @@ kinds! {
     /// A Milvus node is short of memory, so loads and writes may be refused.
     /// Give it more memory, start another node of its kind, or release collections.
     WORKER_MEMORY = "worker_memory",
-    /// A quota or an operator's setting denies reads, writes or catalog changes.
+    /// A quota of the cluster or an operator's setting denies reads, writes or catalog changes.
     /// `roostctl quota describe` names the quota. Free what it limits, raise it, or turn the denial off.
     REQUESTS_DENIED = "requests_denied",
     /// Searches use old segments, so imports and backfills cannot complete.
@@ -192,4 +194,12 @@ kinds! {
     /// The cluster makes no backups, so the loss of its disks would lose all collections.
     /// Set `backup.url` and `backup.schedule`. If you save the state in another way, set `backup.external`.
     NO_BACKUPS = "no_backups",
+    /// One database has reached its limit of disk, memory or collections. The cluster stays healthy.
+    /// Its users can free what is limited. `roostctl ceiling list` shows its limits, and an operator can raise them.
+    DATABASE_LIMIT = "database_limit",
+}
+
+/// Returns the states that the metrics have for a kind.
+pub(in crate::monitor) fn states(kind: &str) -> &'static [HealthState] {
+    if kind == DATABASE_LIMIT { &[HealthState::Healthy] } else { &[HealthState::Degraded, HealthState::Unhealthy] }
 }

@@ -1,11 +1,12 @@
 //! Turns findings into problems: what is wrong, why, and what to do. Symptoms are merged into their root cause.
 //!
 //! - `members`, `vitals`: Roost's own nodes; `serving`: Milvus' processes, channels and loaded collections;
-//! - `data`: tasks and the object store; `cluster`: everything else;
+//! - `data`: tasks and the object store; `databases`: the limits of one database; `cluster`: everything else;
 //! - `kinds`: their names and meanings; `draft`: builds one problem.
 
 mod cluster;
 mod data;
+mod databases;
 mod draft;
 mod kinds;
 mod members;
@@ -29,7 +30,7 @@ use super::names::NameMismatch;
 use super::workers::WorkerTracker;
 use crate::backup::BackupProblem;
 
-pub(super) use kinds::KINDS;
+pub(super) use kinds::{KINDS, states};
 pub(super) use members::{MemberDiagnosis, voters};
 
 /// Puts the worst and most fundamental problem first.
@@ -91,6 +92,7 @@ impl Diagnosis<'_> {
             Finding::Channels { total: count, opening, lost } => self.channel_problem(*count, *opening, *lost, all),
             Finding::NoDataNode => Some(self.no_data_node(all)),
             Finding::Denied(denial) => cluster::denied(*denial, self.is_out_of_space),
+            Finding::DatabaseLimit(reached) => Some(databases::limit_reached(reached)),
             Finding::Failed { check, error } => Some(cluster::check_failed(check, error)),
             Finding::Import { progress } => Some(cluster::import(progress)),
             Finding::Exported => Some(cluster::exported()),

@@ -2,13 +2,13 @@
 //! checked before the body is read, and the request before it runs or is forwarded. The leader does not check again.
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use prost::Message;
 use roost_cluster::call::Call;
 use roost_cluster::rpc::{AuthProof, fields, remote_addr};
 use roost_milvus::access::binlog_import::ImportSource;
 use roost_milvus::access::guard::{AccessGuard, Caller};
-use roost_milvus::access::{AccessRequest, AccessRule};
+use roost_milvus::access::{AccessRequest, AccessRule, Credential};
 use roost_milvus::quota::{RateLimitedMethod, RateLimiter};
 use roost_platform::trace::{self, CallPhase};
 use roost_state_machine::error::Rejection;
@@ -17,6 +17,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::audit::{AuditLog, CallRequest, DenialLog};
+use super::state::Ingress;
+use crate::gateway::dataplane::declared_length;
+use crate::monitor::calls::CallRecord;
 
 /// The access rule of one call and the guard that enforces it.
 #[derive(Clone, Copy)]
@@ -47,6 +50,8 @@ pub(super) struct AuthContext<'a> {
     /// `None` if the method has no Milvus access rule.
     checks: Option<AccessCheck<'a>>,
     caller: Option<Caller>,
+    /// Set for a client's call, which counts for its database.
+    pub record: Option<&'a CallRecord>,
 }
 
 impl<'a> AuthContext<'a> {
@@ -58,7 +63,7 @@ impl<'a> AuthContext<'a> {
         denials: &DenialLog,
     ) -> Result<Self, Status> {
         let Some(AccessCheck { guard: Some(guard), .. }) = checks else {
-            return Ok(AuthContext { checks, caller: None });
+            return Ok(AuthContext { checks, caller: None, record: None });
         };
         let _phase = trace::enter(CallPhase::Authentication);
         let caller = guard.authenticate(request.headers(), call).await;
@@ -68,7 +73,7 @@ impl<'a> AuthContext<'a> {
         let caller = caller.inspect_err(record)?;
         call.principal = caller.name.to_string();
         request.extensions_mut().insert(AuthProof::Password);
-        Ok(AuthContext { checks, caller: Some(caller) })
+        Ok(AuthContext { checks, caller: Some(caller), record: None })
     }
 
     /// Checks the files of an Import call that [`Self::authorize`] has allowed. Returns the body for the proxy.
@@ -88,6 +93,23 @@ impl<'a> AuthContext<'a> {
         // Appending keeps the fields that Roost does not know.
         let addition = ImportRequest { options: Vec::from_iter(token), ..ImportRequest::default() };
         Ok(fields::frame(&[message, &addition.encode_to_vec()].concat()))
+    }
+
+    /// Counts a client's call for its database, and returns that. The request's body may be only its start.
+    pub fn record_database<'r>(&self, ingress: &Ingress, request: CallRequest<'r>) -> Option<&'r str> {
+        let record = self.record?;
+        let prefix = request.body.get(fields::FRAME_HEADER_LEN..).unwrap_or_default();
+        let database = AccessRequest::database_in_prefix(self.checks?.rule, prefix, &request.parts.headers);
+        ingress.record_database(record, database, declared_length(request.body).unwrap_or(0).into());
+        Some(database)
+    }
+
+    /// Lets a proxy accept the previous password of a user.
+    pub fn adapt_credential(&self, headers: &mut HeaderMap) {
+        let guard = self.checks.and_then(|checks| checks.guard);
+        if guard.zip(self.caller.as_ref()).is_some_and(|(guard, caller)| guard.needs_stand_in(caller)) {
+            Credential::name_stand_in(headers);
+        }
     }
 
     pub fn needs_authorization(&self) -> bool {

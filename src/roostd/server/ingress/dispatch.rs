@@ -84,8 +84,9 @@ impl Ingress {
         let wait_policy = WaitPolicy::new(call::requested_timeout(request.headers()).map(reply_deadline));
         let checks = self.checks(side, request.uri().path())?;
         let quota = self.quota(side, request.uri().path());
-        let checks = AuthContext::new(checks, &mut request, &mut call, &self.user_denials).await?;
+        let mut checks = AuthContext::new(checks, &mut request, &mut call, &self.user_denials).await?;
         record.inspect(|record| record.set_user(&call.principal));
+        checks.record = record.filter(|_| side == ListenerKind::Client);
         // Allocate the request id after authentication: while it is open, later requests' dedup records are kept.
         let open_request = (method.route == MethodRoute::Write).then(|| self.requests.begin());
         let call = Call { request: open_request.as_ref().map(|open_request| open_request.id), ..call };
@@ -102,7 +103,7 @@ impl Ingress {
         let is_opaque = plane.is_some() && !proxied::is_decoded(request.uri().path(), &checks);
         let request = if is_opaque { request } else { self.limit_footprint(request, method) };
         let mut response = match plane {
-            Some(plane) => proxied::serve(plane, request, method, &active, &checks, &self.audit).await,
+            Some(plane) => proxied::serve(self, plane, request, method, &active, &checks).await,
             None if method.client_streaming => {
                 let (parts, body) = request.into_parts();
                 let pending =

@@ -45,9 +45,11 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod unary;
+mod uncounted_searches;
 mod unsupported;
 mod until_shutdown;
 mod wait_policy;
+mod written_rows;
 
 pub use active_call::ListenerKind;
 pub use audit::DenialLog;

@@ -8,9 +8,10 @@ use roost_state_machine::limits;
 use tonic::body::Body;
 
 use super::active_call::ActiveCall;
-use super::audit::{AuditLog, CallRequest};
+use super::audit::CallRequest;
 use super::checks::AuthContext;
 use super::methods::MethodInfo;
+use super::state::Ingress;
 use super::unary::reject_body;
 use crate::budget::MemoryAccount;
 use crate::budget::body::{BodyError, BufferedBody, read_body_up_to, read_prefix};
@@ -25,14 +26,14 @@ pub(super) const REPLAY_BYTES_MAX: usize = 1 << 20;
 const IMPORT_PATH: &str = "/milvus.proto.milvus.MilvusService/Import";
 
 pub(super) async fn serve(
+    ingress: &Ingress,
     plane: &DataPlane,
     request: Request<Body>,
     method: MethodInfo,
     active: &ActiveCall,
     auth: &AuthContext<'_>,
-    audit: &AuditLog,
 ) -> Response<Body> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let account = MemoryAccount::for_request(&parts.extensions);
     // Authorization needs the whole request. If it is disabled, a large request is streamed.
     let reading = async {
@@ -47,16 +48,21 @@ pub(super) async fn serve(
         Err(error) => return reject_body(&method, error),
     };
     let request = CallRequest { method, call: &active.call, parts: &parts, body: &buffered.bytes };
-    if let Err(error) = auth.authorize(request, audit).await {
+    let database = auth.record_database(ingress, request).unwrap_or_default();
+    if let Err(error) = auth.authorize(request, &ingress.audit).await {
         return error;
+    }
+    if let Err(rejection) = ingress.admit_search(parts.uri.path(), database, &buffered.bytes) {
+        return method.reject(&rejection);
     }
     let mut prefix = buffered.bytes.clone();
     if is_decoded(parts.uri.path(), auth) {
-        prefix = match auth.authorize_import(request, audit).await {
+        prefix = match auth.authorize_import(request, &ingress.audit).await {
             Ok(body) => body,
             Err(error) => return error,
         };
     }
+    auth.adapt_credential(&mut parts.headers);
     let forwarded = ForwardedRequest {
         protocol: ProxyProtocol::Grpc,
         parts: &parts,

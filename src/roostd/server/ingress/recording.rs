@@ -13,10 +13,11 @@ use tonic::body::Body;
 use super::active_call::ListenerKind;
 use super::audit::{AuditRedactor, is_rest_audited};
 use super::methods::MethodInfo;
-use super::reply_status::{ReplyFormat, ReplyStatus, observe};
+use super::reply_status::{ReplyFormat, ReplyObserver, ReplyStatus, observe};
 use super::rest;
 use super::state::Ingress;
-use crate::monitor::calls::{CallOutcome, CallRecord, IncomingCall, RecordedResult};
+use super::written_rows::RowCounter;
+use crate::monitor::calls::{CallOutcome, CallRecord, IncomingCall, RecordedResult, Traffic};
 
 const REASON_BYTES_MAX: usize = 256;
 const HIDDEN: &str = "(hidden, because it may repeat a secret of the request)";
@@ -30,6 +31,7 @@ pub(super) struct CallTracker {
     /// Audited requests may contain secrets, so their errors are recorded only after redaction with `secrets`.
     is_audited: bool,
     secrets: Option<AuditRedactor>,
+    rows: Option<RowCounter>,
 }
 
 impl Ingress {
@@ -56,7 +58,13 @@ impl Ingress {
             source: remote_addr(request),
         };
         let (record, timeline) = self.recorder.begin(&arrival, request.headers_mut());
-        (Some(CallTracker { record, method, is_audited, secrets: None }), timeline)
+        (Some(CallTracker { record, method, is_audited, secrets: None, rows: None }), timeline)
+    }
+
+    /// Counts a client's call for the database that it names.
+    pub(super) fn record_database(&self, record: &CallRecord, name: &str, request_bytes: u64) {
+        let exists = || matches!(self.raft.view().and_then(|view| view.database(name)), Ok(Some(_)));
+        record.set_database(name, request_bytes, exists);
     }
 }
 
@@ -89,7 +97,8 @@ impl CallTracker {
             }
         };
         self.record.begin_reply();
-        response.map(|body| observe(body, Some(format), move |status| self.record_status(status)))
+        self.rows = self.record.writes_rows().then(|| RowCounter::new(self.method.is_none()));
+        response.map(|body| observe(body, Some(format), self))
     }
 
     fn record_status(&mut self, status: ReplyStatus) {
@@ -105,6 +114,17 @@ impl CallTracker {
             };
         }
         self.record.set_result(result);
+    }
+}
+
+impl ReplyObserver for CallTracker {
+    fn on_status(&mut self, status: ReplyStatus) {
+        self.record_status(status);
+    }
+
+    fn on_data(&mut self, chunk: &[u8]) {
+        let written_rows = self.rows.as_mut().map_or(0, |counter| counter.read(chunk));
+        self.record.add_to_reply(Traffic { written_rows, received_bytes: 0, sent_bytes: chunk.len() as u64 });
     }
 }
 

@@ -52,13 +52,21 @@ impl ReplyStatus {
     }
 }
 
+pub(super) trait ReplyObserver: Send + Unpin + 'static {
+    fn on_status(&mut self, status: ReplyStatus);
+
+    fn on_data(&mut self, _chunk: &[u8]) {}
+}
+
+impl<F: FnMut(ReplyStatus) + Send + Unpin + 'static> ReplyObserver for F {
+    fn on_status(&mut self, status: ReplyStatus) {
+        self(status);
+    }
+}
+
 /// Wraps a body to report its status to `observer`, and to report again if the body fails later. The observer is
 /// dropped before the caller sees the end. Without a format, only the gRPC status is used.
-pub(super) fn observe(
-    body: Body,
-    format: Option<ReplyFormat>,
-    observer: impl FnMut(ReplyStatus) + Send + Unpin + 'static,
-) -> Body {
+pub(super) fn observe(body: Body, format: Option<ReplyFormat>, observer: impl ReplyObserver) -> Body {
     let mut observed =
         ObservedBody { body, observer: Some(observer), reader: format.map(StatusReader::new), has_reported: false };
     if observed.body.is_end_stream() {
@@ -74,14 +82,17 @@ struct ObservedBody<O> {
     has_reported: bool,
 }
 
-impl<O: FnMut(ReplyStatus)> ObservedBody<O> {
+impl<O: ReplyObserver> ObservedBody<O> {
     fn on_frame(&mut self, frame: &Frame<Bytes>) {
+        if let Some((observer, data)) = self.observer.as_mut().zip(frame.data_ref()) {
+            observer.on_data(data);
+        }
         if !self.has_reported
             && let Some(data) = frame.data_ref()
             && let Some(status) = self.reader.as_mut().and_then(|reader| reader.read(data))
             && let Some(observer) = &mut self.observer
         {
-            observer(status);
+            observer.on_status(status);
             self.has_reported = true;
         }
         if frame.is_trailers() || self.body.is_end_stream() {
@@ -92,14 +103,14 @@ impl<O: FnMut(ReplyStatus)> ObservedBody<O> {
     fn end(&mut self, failure: Option<ReplyStatus>) {
         let Some(mut observer) = self.observer.take() else { return };
         match failure {
-            Some(failure) => observer(failure),
+            Some(failure) => observer.on_status(failure),
             None if self.has_reported => {}
-            None => observer(self.reader.as_ref().map_or(ReplyStatus::Success, StatusReader::end)),
+            None => observer.on_status(self.reader.as_ref().map_or(ReplyStatus::Success, StatusReader::end)),
         }
     }
 }
 
-impl<O: FnMut(ReplyStatus) + Unpin> HttpBody for ObservedBody<O> {
+impl<O: ReplyObserver> HttpBody for ObservedBody<O> {
     type Data = Bytes;
     type Error = Status;
 

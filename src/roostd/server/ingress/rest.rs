@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use super::audit;
 use super::proxied::{REPLAY_BYTES_MAX, REQUEST_BYTES_MAX, read_with_timeout};
 use super::reply_status::empty_response;
-use super::rest_checks::RestCheck;
+use super::rest_checks::{self, RestCheck};
 use super::state::Ingress;
 use crate::budget::body::{BodyError, over_budget, read_body_up_to, read_prefix};
 use crate::budget::{CallerGroup, MemoryAccount};
@@ -38,6 +38,8 @@ const API_KEY_REFUSED: &str = "only a proxy knows the user of an API key, so at 
 /// The codes that a Milvus proxy returns for a body that it cannot read, and for a missing privilege.
 const INCORRECT_FORMAT: i32 = 1801;
 const PERMISSION_DENIED: i32 = 65535;
+/// The code that it returns for a request that its limiter rejects.
+const RATE_LIMITED: i32 = 1807;
 
 /// Only the path identifies a REST request, because REST clients also use HTTP/2 over TLS.
 pub(super) fn is_rest_path(path: &str) -> bool {
@@ -91,7 +93,7 @@ pub(super) async fn serve(
         None => Ok(request),
     };
     match request {
-        Ok(request) => forward(plane, request, guard.is_some(), Some(&call)).await,
+        Ok(request) => forward(ingress, plane, request, guard.is_some(), Some((&call, record))).await,
         Err(response) => response,
     }
 }
@@ -115,6 +117,9 @@ async fn authorize(
     let check = RestCheck { guard, rules: &ingress.rules, caller, call };
     let body = check.authorize(route, &mut parts, buffered.bytes.clone()).await;
     let body = body.map_err(|status| deny(ingress, call, parts.uri.path(), &status))?;
+    if guard.needs_stand_in(caller) {
+        Credential::name_stand_in_for_rest(&mut parts.headers);
+    }
     Ok(Request::from_parts(parts, Body::new(http_body_util::Full::new(body))))
 }
 
@@ -149,7 +154,7 @@ async fn serve_unverified(ingress: &Ingress, plane: &DataPlane, request: Request
         return reject(&Rejection::RateLimited { detail: "too many requests without a password".into() });
     };
     // Skip auditing, or anybody could flood the audit log. A write is audited when the proxy calls the coordinator.
-    let response = forward(plane, request, true, None).await;
+    let response = forward(ingress, plane, request, true, None).await;
     if response.status() == StatusCode::UNAUTHORIZED {
         ingress.user_denials.record("", addr, uri.path(), NOT_AUTHENTICATED.1);
     }
@@ -161,8 +166,15 @@ fn is_idempotent(request: &Request<Body>) -> bool {
         || READ_ACTIONS.contains(&request.uri().path().rsplit('/').next().unwrap_or_default())
 }
 
-/// Writes are audited under the principal of `call`.
-async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, call: Option<&Call>) -> Response<Body> {
+/// A request with a verified caller counts for its database, and is audited if it is a write.
+async fn forward(
+    ingress: &Ingress,
+    plane: &DataPlane,
+    request: Request<Body>,
+    require_auth: bool,
+    verified: Option<(&Call, Option<&CallRecord>)>,
+) -> Response<Body> {
+    let (call, record) = verified.unzip();
     let idempotent = is_idempotent(&request);
     let (parts, body) = request.into_parts();
     let account = MemoryAccount::for_request(&parts.extensions);
@@ -173,6 +185,15 @@ async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, 
         };
     let path = parts.uri.path();
     let prefix = buffered.bytes.clone();
+    if let Some(record) = record.flatten()
+        && let Some(database) = rest_checks::database(&parts, tail.is_none().then(|| prefix.clone())).await
+    {
+        let declared = parts.headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        ingress.record_database(record, &database, declared.unwrap_or(prefix.len() as u64));
+        if let Err(rejection) = ingress.admit_rest_search(path, &database, prefix.clone()).await {
+            return error_response(StatusCode::OK, RATE_LIMITED, &rejection.reason());
+        }
+    }
     let audited = call.filter(|_| parts.method == Method::POST && audit::is_rest_audited(path));
     let pending = audited.and_then(|call| audit::begin_rest(&call.principal, &call.source, path, &prefix));
     let forwarded =

@@ -46,12 +46,9 @@ pub(super) struct RestCheck<'a> {
 impl RestCheck<'_> {
     /// Returns the body for the proxy, if the caller may make the request. Adapts the headers to it.
     pub(super) async fn authorize(&self, route: RestRoute, parts: &mut Parts, body: Bytes) -> Result<Bytes, Status> {
-        let names = if QUERY_ROUTES.contains(&route.name) {
-            RestNames::from_query(&parts.uri).map_err(invalid)?
-        } else {
-            read_names(body.clone()).await?
-        };
+        let names = read_names(route, parts, body.clone()).await?;
         let connection = connection_database(route, &names, &mut parts.headers)?;
+        parts.extensions.insert(KnownDatabase(connection.clone()));
         let source = names.get("sourceDbName");
         let database = match route.method {
             "RestoreSnapshot" if !source.is_empty() => source.as_str(),
@@ -97,7 +94,26 @@ impl RestCheck<'_> {
     }
 }
 
-async fn read_names(body: Bytes) -> Result<RestNames, Status> {
+/// Spares an authorized request a second reading.
+#[derive(Clone)]
+struct KnownDatabase(String);
+
+/// Returns the database of a request. Without its whole `body`, only a header can tell.
+pub(super) async fn database(parts: &Parts, body: Option<Bytes>) -> Option<String> {
+    if let Some(KnownDatabase(name)) = parts.extensions.get() {
+        return Some(name.clone());
+    }
+    let Some(body) = body else {
+        return Some(database_or_default(parts.headers.get(DATABASE_HEADER)?.to_str().ok()?).to_owned());
+    };
+    let route = RestRoute::find(parts.uri.path())?;
+    connection_database(route, &read_names(route, parts, body).await.ok()?, &mut parts.headers.clone()).ok()
+}
+
+async fn read_names(route: RestRoute, parts: &Parts, body: Bytes) -> Result<RestNames, Status> {
+    if QUERY_ROUTES.contains(&route.name) {
+        return RestNames::from_query(&parts.uri).map_err(invalid);
+    }
     let is_small = body.len() <= INLINE_BYTES_MAX;
     let read = move || serde_json::from_slice::<RestNames>(&body).map_err(invalid);
     if is_small { read() } else { tokio::task::spawn_blocking(read).await.map_err(invalid)? }

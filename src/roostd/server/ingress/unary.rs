@@ -54,6 +54,7 @@ pub(super) async fn serve(
         };
     drop(reading);
     let request = CallRequest { method, call: &active.call, parts: &parts, body: &buffered.bytes };
+    auth.record_database(ingress, request);
     if let Err(error) = authorize(ingress, auth, request).await {
         return error;
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::event::AccessEvent;
 use super::names::ROOT;
 use super::view::AccessView;
-use super::{role, totals};
+use super::{overlap, role, totals};
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
@@ -39,6 +39,7 @@ impl Apply for DropUser {
             return Ok(AccessChanged);
         }
         USERS.delete(ctx.txn, &self.name);
+        overlap::end(ctx, &self.name)?;
         let roles = AccessView::new(ctx.txn).user_roles(&self.name)?;
         for ((_, role), _) in USER_ROLES.page(ctx.txn, &KeyName::from(self.name.clone()), None, usize::MAX)? {
             role::unbind(ctx, &self.name, &role);

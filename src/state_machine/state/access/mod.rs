@@ -24,6 +24,7 @@ mod limit_collections;
 mod names;
 pub mod operator;
 pub(super) mod origin;
+mod overlap;
 mod restore_rbac;
 mod revoke;
 pub(super) mod role;
@@ -51,6 +52,7 @@ pub use grant_key::{GrantKey, ObjectType};
 pub use group::{GroupMember, PrivilegeLevel};
 pub use limit_collections::LimitCollections;
 pub use names::{ADMIN, ANY, PUBLIC, ROOT, is_built_in};
+pub use overlap::{EndOverlap, RotatePassword, RotationStep, STAND_IN_SUFFIX, stand_in};
 pub use restore_rbac::{RestoreRbac, RestoredUser};
 pub use revoke::Revoke;
 pub use role::role_not_found;
@@ -84,5 +86,7 @@ commands! {
         14 => Restore(RestoreRbac),
         15 => Sweep(SweepGrants),
         16 => LimitCollections(LimitCollections),
+        17 => RotatePassword(RotatePassword),
+        18 => EndOverlap(EndOverlap),
     }
 }

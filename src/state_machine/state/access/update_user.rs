@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::event::AccessEvent;
-use super::role;
 use super::user::{check_description, check_hash, next_generation};
+use super::{overlap, role};
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::engine::reply::AccessChanged;
@@ -49,6 +49,7 @@ impl Apply for UpdateUser {
             check_hash(hash)?;
             row.password_hash = hash.clone();
             row.generation = next_generation(ctx)?;
+            overlap::end(ctx, &self.name)?;
         }
         if let Some(description) = &self.description {
             check_description("user", description)?;

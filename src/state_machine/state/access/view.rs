@@ -10,7 +10,9 @@ use super::{grant_rows, origin, totals};
 use crate::pb::store;
 use crate::state::cluster::worker;
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{PRIVILEGE_GROUPS, ROLE_USERS, ROLES, USER_ROLES, USER_USAGE, USERS};
+use crate::state::engine::tables::{
+    PREVIOUS_PASSWORDS, PRIVILEGE_GROUPS, ROLE_USERS, ROLES, USER_ROLES, USER_USAGE, USERS,
+};
 
 /// Read-only queries over the access control tables. The caller chooses the page size.
 #[derive(Clone, Copy)]
@@ -40,6 +42,15 @@ impl<'a> AccessView<'a> {
     /// Returns up to `limit` users in name order, starting after `after`.
     pub fn users(&self, after: Option<&String>, limit: usize) -> io::Result<Vec<(String, store::User)>> {
         USERS.page(self.read, &(), after, limit)
+    }
+
+    pub fn previous_password(&self, user: &str) -> io::Result<Option<store::PreviousPassword>> {
+        PREVIOUS_PASSWORDS.get(self.read, &user.to_owned())
+    }
+
+    /// Returns all previous passwords, by user.
+    pub fn previous_passwords(&self) -> io::Result<Vec<(String, store::PreviousPassword)>> {
+        PREVIOUS_PASSWORDS.page(self.read, &(), None, usize::MAX)
     }
 
     /// Returns the number of existing collections that a user has created.

@@ -16,7 +16,7 @@ pub const DYNAMIC_FIELD: &str = "dynamicfield.enabled";
 pub const INSERT_AUTO_ID: &str = "allow_insert_auto_id";
 /// Milvus 3.0 ignores this property.
 pub const LAZY_LOAD: &str = "lazyload.enabled";
-/// Overrides the maximum number of collections in one database.
+/// Lowers the maximum number of collections in one database.
 pub const MAX_COLLECTIONS: &str = "database.max.collections";
 /// Milvus sets this to suspend compaction while a collection is being truncated.
 pub const TRUNCATING: &str = "collection.on.truncating";

@@ -24,6 +24,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
         Ok(())
     });
     checker.count(&PRIVILEGE_GROUPS);
+    checker.for_each(&PREVIOUS_PASSWORDS, |row, user, _| row.require_key(&USERS, user));
     check_bindings(checker);
 }
 

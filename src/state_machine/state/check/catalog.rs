@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::checker::{Checker, count_rows, index_entry};
 use crate::pb::store::{self, Collection, CollectionState, Reference};
+use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::*;
-use crate::state::{ChannelNames, DEFAULT_DATABASE_ID, closing};
+use crate::state::serving::load::allowed_groups;
+use crate::state::{ChannelNames, DEFAULT_DATABASE_ID, DEFAULT_GROUP, closing};
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     check_names(checker);
@@ -15,6 +17,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     check_totals(checker);
     check_channel_usage(checker);
     check_loads(checker);
+    check_ceilings(checker);
 }
 
 fn is_created(collection: &Collection) -> bool {
@@ -151,4 +154,24 @@ fn check_loads(checker: &mut Checker<'_>) {
         Ok(())
     });
     checker.count(&BALANCE);
+}
+
+fn check_ceilings(checker: &mut Checker<'_>) {
+    let entries = |id: &i64, row: store::Database| {
+        Vec::from_iter(row.own_groups().iter().map(|group| index_entry((KeyName::from(group.clone()), *id))))
+    };
+    checker.check_index((&DATABASES, &GROUP_DATABASES), entries, |(_, id), _| *id);
+    checker.for_each(&GROUP_DATABASES, |row, (group, _), _| {
+        let group = String::from(group.clone());
+        // The default group has a row only after its first change.
+        if group == DEFAULT_GROUP { Ok(()) } else { row.require_key(&RESOURCE_GROUPS, &group) }
+    });
+    checker.for_each(&LOADS, |row, collection, load| {
+        let database = allowed_groups::database_of(row.read, *collection)?;
+        for replica in &load.replicas {
+            let is_allowed = allowed_groups::is_allowed(row.read, &database, &replica.resource_group)?;
+            row.require(is_allowed, "a replica is in a resource group that its database may not use");
+        }
+        Ok(())
+    });
 }

@@ -48,6 +48,7 @@ pub(crate) fn write_initial_rows(txn: &mut Txn<'_>, at_ms: u64) {
         name: DEFAULT_DATABASE.to_owned(),
         properties: Vec::new(),
         created_ts: at_ms << LOGICAL_BITS,
+        ceilings: None,
     };
     DATABASES.put(txn, &database.id, &database);
     DATABASE_NAMES.put(txn, &database.name, &store::Reference { id: database.id });

@@ -6,7 +6,7 @@ use crate::state::access::AccessCommand;
 use crate::state::access::operator::ChangeOperator;
 use crate::state::catalog::alias::AliasCommand;
 use crate::state::catalog::collection::{CollectionChange, ConditionalCommand, CreateCollection, DropCollection};
-use crate::state::catalog::database::{AlterDatabase, CreateDatabase, DropDatabase};
+use crate::state::catalog::database::{AlterDatabase, CreateDatabase, DropDatabase, SetCeilings};
 use crate::state::catalog::file_resource::FileResourceCommand;
 use crate::state::catalog::index::IndexCommand;
 use crate::state::catalog::partition::{CreatePartition, DropPartition};
@@ -65,5 +65,6 @@ commands! {
         30 => FileResource(FileResourceCommand),
         31 => CollectionSnapshot(SnapshotCommand),
         32 => RewindClock(RewindClock),
+        33 => SetCeilings(SetCeilings),
     }
 }

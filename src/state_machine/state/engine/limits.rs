@@ -192,7 +192,7 @@ pub struct DdlLimits {
     /// Maximum number of databases, not counting the default one.
     pub max_databases: u64,
     pub max_collections: u64,
-    /// The database's property `database.max.collections` overrides this limit.
+    /// A database's ceiling replaces this limit, and its property `database.max.collections` lowers it.
     pub max_collections_per_database: u64,
     /// Maximum number of partitions of one collection.
     pub max_partitions: u64,

@@ -38,6 +38,10 @@ pub const DATABASES: Table<i64, store::Database> = Table::new(0x20, "database");
 pub const DATABASE_NAMES: Table<String, store::Reference> = Table::new(0x21, "database name");
 /// Keyed by database id.
 pub const DATABASE_USAGE: Table<i64, store::DatabaseUse> = Table::new(0x22, "database use");
+/// Keyed by resource group, database id. Contains the groups that the databases' ceilings list.
+pub const GROUP_DATABASES: Table<(KeyName, i64), store::Present> = Table::new(0x23, "resource group's database");
+/// Keyed by user.
+pub const PREVIOUS_PASSWORDS: Table<String, store::PreviousPassword> = Table::new(0x24, "previous password");
 
 /// Keyed by id.
 pub const COLLECTIONS: Table<i64, store::Collection> = Table::new(0x30, "collection");

@@ -4,9 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::load::allowed_groups;
 use super::placement::DEFAULT_GROUP;
 use super::{Recorded, group};
 use crate::error::Rejection;
+use crate::state::engine::tables::DATABASES;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Dropping a missing group succeeds.
@@ -47,6 +49,10 @@ impl Apply for DropResourceGroup {
         }
         if name == DEFAULT_GROUP {
             return reject_default();
+        }
+        if let Some(id) = allowed_groups::listing_database(ctx.txn, name)? {
+            let database = DATABASES.require(ctx.txn, &id)?.name;
+            return reject("not reserved resource group", format!("the ceilings of database {database} list it"));
         }
         if group.limits != 0 {
             return reject("not empty resource group", "resource group's limits node num is not 0".to_owned());

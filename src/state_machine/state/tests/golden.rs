@@ -265,7 +265,8 @@ fn keys() {
 #[test]
 fn rows() {
     let properties = vec![store::Property { key: "k".into(), value: "v".into() }];
-    let database = store::Database { id: 1, name: "a".into(), properties: properties.clone(), created_ts: TS };
+    let database =
+        store::Database { id: 1, name: "a".into(), properties: properties.clone(), created_ts: TS, ceilings: None };
     let collection = store::Collection {
         created_by: String::new(),
         has_l0_import: false,

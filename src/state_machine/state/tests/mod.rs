@@ -4,6 +4,7 @@ mod access;
 mod alias;
 mod all_subjects;
 mod broadcast;
+mod ceilings;
 mod collection;
 mod collection_snapshot;
 mod creator;

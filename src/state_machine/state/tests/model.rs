@@ -77,6 +77,7 @@ impl CatalogModel {
             Command::Operator(_) => unreachable!("operators are no part of the catalogue"),
             Command::FileResource(_) => unreachable!("file resources are no part of the catalogue"),
             Command::RewindClock(_) => unreachable!("the clock is no part of the catalogue"),
+            Command::SetCeilings(_) => unreachable!("ceilings have their own tests"),
             Command::Settings(_) => unreachable!("settings are no part of the catalogue"),
             Command::Migration(_) => unreachable!("imports have their own tests"),
             Command::Worker(_) => unreachable!("workers have a model of their own"),

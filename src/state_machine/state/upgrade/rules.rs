@@ -233,6 +233,8 @@ rules! {
         journal_names_databases,
         /// Imports, releases of partitions and truncations stay on record until all delegators in use have them.
         records_unserved_changes,
+        /// The property `database.max.collections` cannot raise the operator's limit.
+        properties_only_lower_limits,
         /// A dropped database takes its grants along.
         drops_grants_with_database,
         /// A drop flushes its collection, and waits for the last writes.

@@ -85,7 +85,7 @@ impl Guest {
 
     async fn leave(self, user: &User, root: &Session) {
         let changes = [write(Object::Right(self.right), None)];
-        let way = rand::random_range(0..4);
+        let way = rand::random_range(0..5);
         let remove = async || self.remove(user, root, way).await.map(|()| true);
         user.achieve(goal("a right is removed", Work::Rights, self.timeout()), &changes, remove).await;
         self.try_everywhere(user, &self.session(user)).await;
@@ -131,6 +131,16 @@ impl Guest {
             0 => operate_privilege(root, &username, "default", "Query", OperatePrivilegeType::Revoke).await?,
             1 => operate_role(root, &username, OperateUserRoleType::RemoveUserFromRole).await?,
             2 => drop(call!(root, MilvusServiceClient::delete_credential, DeleteCredentialRequest { username })?),
+            3 => {
+                let file = user.site.home.join("other-password");
+                // Without the file, the command fails.
+                _ = std::fs::write(&file, OTHER_PASSWORD);
+                let change = format!("user password {username} --overlap 24h --password-file {}", file.display());
+                unless(&["two passwords already"], user.site.roostctl().run(&change).await.map_err(Into::into))?;
+                // The proxies cache the stand-in.
+                self.try_everywhere(user, &self.session(user)).await;
+                user.site.roostctl().run(&format!("user end-overlap {username}")).await?;
+            }
             _ => {
                 let new_password = BASE64_STANDARD.encode(OTHER_PASSWORD);
                 call!(

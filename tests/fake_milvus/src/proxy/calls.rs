@@ -251,7 +251,10 @@ impl Proxy {
     pub async fn hybrid_search(&self, database: &str, request: &HybridSearchRequest) -> Result<SearchResults, Status> {
         let collection = self.collection(&request.db_name, database, &request.collection_name).await?;
         let vectors = request.requests.iter().map(|part| part.nq as usize).sum();
-        self.rates.admit(RateType::DqlSearch, &collection, 0, vectors)?;
+        // Milvus 2.6 does not limit them.
+        if self.node.as_ref().is_some_and(|node| node.is_v3()) {
+            self.rates.admit(RateType::DqlSearch, &collection, 0, vectors)?;
+        }
         if request.function_score.is_some() || request.namespace.is_some() {
             return Err(unsupported("hybrid searches with functions or namespaces"));
         }

@@ -90,8 +90,9 @@ fn apply(raft: &SoloRaftNode, change: &Change) {
             }
             Change::Database { id, properties } => {
                 let name = format!("d{id}");
-                let row =
-                    store::Database { id, name: name.clone(), properties: to_properties(&properties), created_ts: 1 };
+                let ceilings = DATABASES.get_or_default(txn, &id).unwrap().ceilings;
+                let properties = to_properties(&properties);
+                let row = store::Database { id, name: name.clone(), properties, created_ts: 1, ceilings };
                 DATABASES.put(txn, &id, &row);
                 DATABASE_NAMES.put(txn, &name, &store::Reference { id });
                 Event::DatabaseAltered { database_id: id, name }
@@ -203,7 +204,7 @@ fn a_scope_is_full_from_its_quota_on() {
     assert_eq!(denied_paths("collection: 5", &sizes), [(vec![1, 10], true)]);
     assert_eq!(denied_paths("partition: 4", &sizes), [(vec![1, 11, 110], true)]);
     assert!(denied_paths("enabled: false, cluster: 1, database: 1, collection: 1, partition: 1", &sizes).is_empty());
-    // Properties override the settings in both directions, and invalid ones do not count.
+    // Properties only lower the settings, and invalid ones do not count.
     let with = |key: &'static str, value: &str| {
         let properties = vec![(key, value.to_owned())];
         let own = if key.starts_with("database") {
@@ -214,10 +215,11 @@ fn a_scope_is_full_from_its_quota_on() {
         [&sizes[..], &[own]].concat()
     };
     assert_eq!(denied_paths("", &with("database.diskQuota.mb", "9")), [(vec![1], true)]);
-    assert!(denied_paths("database: 9", &with("database.diskQuota.mb", "9.5")).is_empty());
+    assert_eq!(denied_paths("database: 9", &with("database.diskQuota.mb", "9.5")), [(vec![1], true)]);
     assert_eq!(denied_paths("database: 9", &with("database.diskQuota.mb", "much")), [(vec![1], true)]);
     assert_eq!(denied_paths("", &with("collection.diskProtection.diskQuota.mb", "5")), [(vec![1, 10], true)]);
-    assert!(denied_paths("collection: 5", &with("collection.diskProtection.diskQuota.mb", "6")).is_empty());
+    let raised = with("collection.diskProtection.diskQuota.mb", "6");
+    assert_eq!(denied_paths("collection: 5", &raised), [(vec![1, 10], true)]);
     assert_eq!(denied_paths("", &with("partition.diskProtection.diskQuota.mb", "3")), [(vec![1, 10, 100], true)]);
     // The files of a dropped collection count for the cluster until they are dropped too.
     let dropped = [&sizes[..], &[Change::DropCollection { id: 11 }]].concat();
@@ -225,6 +227,19 @@ fn a_scope_is_full_from_its_quota_on() {
         denied_paths("cluster: 10, database: 6, collection: 4.5", &dropped),
         [(vec![], false), (vec![1, 10], true)]
     );
+}
+
+#[test]
+fn a_ceiling_replaces_the_setting_and_a_property_only_lowers_it() {
+    let quota = |disk: &str, ceiling: u64, property: &str| {
+        let amounts = [(Ceiling::Disk.name().to_owned(), ceiling << 20)].into();
+        let ceilings = Some(store::Ceilings { amounts, ..store::Ceilings::default() });
+        let properties = to_properties(&vec![("database.diskQuota.mb", property.to_owned())]);
+        let row = store::Database { ceilings, properties, ..store::Database::default() };
+        database_quota(&settings(disk).protections, &row) / MIB as f64
+    };
+    assert_eq!([quota("database: 5", 9, ""), quota("", 9, "99"), quota("", 9, "inf")], [9.0; 3]);
+    assert_eq!([quota("", 9, "3"), quota("", 9, "NaN"), quota("", 9, "-1")], [3.0, 9.0, 9.0]);
 }
 
 #[test]
@@ -255,14 +270,13 @@ async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
         Some(denied_paths(&build(&raft, &quota, &latest.factors)).into_iter().map(|(path, _)| path).collect::<Vec<_>>())
     };
     wait_until("a full collection", || now() == Some(vec![vec![1, 10]])).await;
-    assert_eq!(loads.denials(), [DISK_QUOTA_DENIAL]);
+    assert_eq!(loads.denials(), [], "the cluster has room");
     let none = RateFactor { value: 0.0, code: ErrorCode::DiskQuotaExhausted };
     let shown: Vec<_> = loads.latest().unwrap().factors.iter().map(|(id, factor)| (*id, *factor)).collect();
     assert_eq!(shown, [(10, none)]);
 
     apply(&raft, &size(10, 100, 4));
     wait_until("space again", || now() == Some(vec![])).await;
-    assert!(loads.denials().is_empty());
     let properties = vec![("database.diskQuota.mb", "4".to_owned())];
     apply(&raft, &Change::Database { id: 1, properties });
     wait_until("a full database", || now() == Some(vec![vec![1]])).await;
@@ -298,11 +312,14 @@ async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
     let task = tokio::spawn(async move { collector.run(&leader).await });
     tokio::task::yield_now().await;
     live.replace(changed("collection: 5", true));
-    wait_until("a denial", || loads.denials() == [DISK_QUOTA_DENIAL]).await;
+    let full = || loads.latest().map(|latest| latest.factors.full.clone());
+    wait_until("a denial", || full().is_some_and(|full| full.collections.contains(&10))).await;
     live.replace(changed("collection: 7", true));
-    wait_until("more space", || loads.latest().is_some() && loads.denials().is_empty()).await;
+    wait_until("more space", || full().is_some_and(|full| full.is_empty())).await;
     live.replace(changed("database: 5", true));
-    wait_until("a full database", || loads.denials() == [DISK_QUOTA_DENIAL]).await;
+    wait_until("a full database", || full().is_some_and(|full| full.databases.contains(&1))).await;
+    live.replace(changed("cluster: 5", true));
+    wait_until("a full cluster", || loads.denials() == [DISK_QUOTA_DENIAL]).await;
     live.replace(changed("database: 5", false));
     wait_until("no quotas", || loads.latest().is_none()).await;
     task.abort();

@@ -13,6 +13,7 @@ use crate::state::catalog::{alias, database, name};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
+use crate::state::serving::load;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, access};
 
 /// Marks an encrypted database. Its collections cannot move elsewhere, because the key belongs to the database.
@@ -82,6 +83,7 @@ impl Apply for RenameCollection {
             }
             database::add_collection(ctx, &to, &self.limits)?;
             database::remove_collection(ctx.txn, from.id)?;
+            load::on_moving(ctx, row.id, &to)?;
         }
         access::rename_object(ctx, (&from.name, &self.name), (&to.name, &self.new_name))?;
         self.move_rows(ctx, row, &to)

@@ -10,6 +10,7 @@ use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::engine::reply::DatabaseAltered;
 use crate::state::engine::tables::DATABASES;
+use crate::state::serving::load::allowed_groups;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Sets or deletes properties of a database, not both at once.
@@ -39,6 +40,7 @@ impl Apply for AlterDatabase {
             return Err(Rejection::invalid(detail).into());
         }
         let mut row = find(ctx, &self.name)?;
+        allowed_groups::check_properties(ctx.txn, &row, &self.set)?;
         let properties = property::apply_changes(&row.properties, &self.set, &self.delete, ctx.rules)?;
         let changed = properties != row.properties;
         if changed {

@@ -40,7 +40,7 @@ impl Apply for CreateDatabase {
         }
         totals::add_database(ctx.txn, &self.limits)?;
         let id = id::alloc(ctx, 1)?;
-        let row = store::Database { id, name: self.name.clone(), properties, created_ts: self.ts };
+        let row = store::Database { id, name: self.name.clone(), properties, created_ts: self.ts, ceilings: None };
         DATABASES.put(ctx.txn, &id, &row);
         DATABASE_NAMES.put(ctx.txn, &row.name, &store::Reference { id });
         ctx.events.push(Event::DatabaseCreated { database_id: id, name: row.name });

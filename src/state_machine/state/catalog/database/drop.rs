@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::find;
+use super::{find, set_ceilings};
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::catalog::totals;
@@ -12,7 +12,7 @@ use crate::state::engine::reply::DatabaseDropped;
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASE_USAGE, DATABASES};
 use crate::state::{Apply, ApplyError, CommandContext, DEFAULT_DATABASE_ID, Event, Flags, access};
 
-/// Drops a database, which must be empty, and the grants in it.
+/// Drops a database, which must be empty, with its ceilings and the grants in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DropDatabase {
     pub name: String,
@@ -39,6 +39,7 @@ impl Apply for DropDatabase {
         DATABASES.delete(ctx.txn, &row.id);
         DATABASE_NAMES.delete(ctx.txn, &row.name);
         DATABASE_USAGE.delete(ctx.txn, &row.id);
+        set_ceilings::release_groups(ctx.txn, &row);
         access::delete_database_grants(ctx, &row.name)?;
         ctx.events.push(Event::DatabaseDropped { database_id: row.id, name: row.name });
         Ok(DatabaseDropped { database_id: row.id })

@@ -1,8 +1,11 @@
-//! Databases: namespaces for collections, with properties. The first apply creates `default`, which cannot be dropped.
+//! Databases: namespaces for collections, with properties and ceilings. The first apply creates `default`, which cannot
+//! be dropped.
 
 mod alter;
+mod ceiling;
 mod create;
 mod drop;
+mod set_ceilings;
 mod usage;
 
 use std::io;
@@ -16,8 +19,10 @@ use crate::state::engine::tables::{DATABASE_NAMES, DATABASES};
 use crate::state::{ApplyError, CommandContext};
 
 pub use alter::AlterDatabase;
+pub use ceiling::Ceiling;
 pub use create::CreateDatabase;
 pub use drop::DropDatabase;
+pub use set_ceilings::SetCeilings;
 pub use usage::max_collections;
 pub(crate) use usage::{add_alias, add_collection, check_collection_limit, remove_alias, remove_collection};
 

@@ -5,12 +5,13 @@ use std::str::FromStr;
 
 use roost_machine::kv::Txn;
 
+use super::Ceiling;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::property_key::MAX_COLLECTIONS;
 use crate::state::engine::limits::{DdlLimits, MAX_DATABASE_ALIASES, test_scaled};
 use crate::state::engine::tables::DATABASE_USAGE;
-use crate::state::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, Rules};
 
 /// Increments the database's collection count. Fails if the limit is reached.
 pub(crate) fn add_collection(
@@ -34,7 +35,7 @@ pub(crate) fn check_collection_limit(
         parse_limit::<u64>(row)?;
     }
     let usage = DATABASE_USAGE.get_or_default(ctx.txn, &row.id)?;
-    let limit = max_collections(row, limits)?;
+    let limit = max_collections(row, limits, ctx.rules)?;
     if i128::from(usage.collections) < limit {
         return Ok(usage);
     }
@@ -70,12 +71,13 @@ pub(crate) fn remove_alias(txn: &mut Txn<'_>, database_id: i64) -> io::Result<()
     Ok(())
 }
 
-/// Returns the maximum number of collections in the database: its own property, which may be any number, or else the
-/// cluster's limit.
-pub fn max_collections(row: &store::Database, limits: &DdlLimits) -> Result<i128, Rejection> {
+/// Returns the maximum number of collections in the database: its ceiling or else the cluster's limit, unless its
+/// property, which may be any number, is lower.
+pub fn max_collections(row: &store::Database, limits: &DdlLimits, rules: Rules) -> Result<i128, Rejection> {
     let is_empty = row.properties.iter().any(|prop| prop.key == MAX_COLLECTIONS && prop.value.is_empty());
     let prop = if is_empty { None } else { parse_limit::<i128>(row)? };
-    Ok(prop.unwrap_or(i128::from(limits.max_collections_per_database)))
+    let allowed = i128::from(row.ceiling(Ceiling::Collections).unwrap_or(limits.max_collections_per_database));
+    Ok(prop.filter(|own| *own < allowed || !rules.properties_only_lower_limits()).unwrap_or(allowed))
 }
 
 fn parse_limit<N: FromStr>(row: &store::Database) -> Result<Option<N>, Rejection> {

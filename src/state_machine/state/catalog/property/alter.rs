@@ -10,7 +10,7 @@ use crate::state::catalog::{collection, name};
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, LoadSettings};
 
 /// Either sets or deletes properties of a collection, not both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,8 @@ impl Apply for AlterCollectionProperties {
     type Reply = CollectionAltered;
 
     fn flags(&self) -> Flags {
-        Flags::CATALOG
+        // More replicas are checked against the segments of the whole database.
+        if LoadSettings::has_any_key(&self.set) { Flags::CATALOG | Flags::LONG_RUNNING } else { Flags::CATALOG }
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {

@@ -8,7 +8,7 @@ use roost_machine::kv::{Read, Txn};
 use super::{BACKUP_REGISTRY, BACKUPS, registry};
 use crate::pb::store::{self, AccessRemoval};
 use crate::state::access::operator::AccountChange;
-use crate::state::access::{AlterPrivilegeGroup, GrantKey, GroupMember, ObjectType, Revoke};
+use crate::state::access::{AlterPrivilegeGroup, EndOverlap, GrantKey, GroupMember, ObjectType, Revoke, RotationStep};
 use crate::state::catalog::{collection, database};
 use crate::state::engine::codec;
 use crate::state::engine::table::Table;
@@ -47,6 +47,9 @@ pub fn is_removal(command: &Command) -> bool {
         Command::Operator(operator) => !matches!(operator.change, AccountChange::Add { .. }),
         Command::Access(DropUser(_) | DropRole(_) | DropGroup(_) | Revoke(_) | SetCondition(_)) => true,
         Command::Access(UpdateUser(update)) => update.password_hash.is_some(),
+        Command::Access(RotatePassword(rotate)) => matches!(rotate.step, RotationStep::Replace { .. }),
+        // An overlap that has run out does so in a restored cluster too.
+        Command::Access(EndOverlap(end)) => !end.only_if_due,
         Command::Access(BindRole(binding)) => !binding.bind,
         Command::Access(ChangeGroup(change)) => !change.add,
         Command::Access(LimitCollections(limited)) => limited.limit.is_some(),
@@ -114,6 +117,9 @@ fn commands(read: &dyn Read, removal: &AccessRemoval) -> io::Result<Vec<Command>
         AccessCommand::UpdateUser(update) => {
             update.verified_generation = None;
             None
+        }
+        AccessCommand::RotatePassword(rotate) => {
+            Some(AccessCommand::EndOverlap(EndOverlap { user: rotate.user.clone(), only_if_due: false }))
         }
         AccessCommand::DropRole(drop) => {
             drop.force = true;

@@ -9,12 +9,14 @@ use roost_machine::kv::{Read, Space, Txn};
 
 use crate::pb::migration::FormerRow;
 use crate::pb::store::{AccessTotals, User};
-use crate::state::engine::tables::{ACCESS_TOTALS, DATABASES, REPLACED_ROWS, RESOURCE_GROUPS, ROLE_CUTS, USERS};
+use crate::state::engine::tables::{
+    ACCESS_TOTALS, DATABASES, GROUP_DATABASES, REPLACED_ROWS, RESOURCE_GROUPS, ROLE_CUTS, USERS,
+};
 
 /// Copies the access control tables (`USERS` to `ROLE_CUTS`), the default database and the default resource group.
 pub(super) fn save(txn: &mut Txn<'_>) -> io::Result<()> {
     let mut rows = Vec::new();
-    for tag in (USERS.tag()..=ROLE_CUTS.tag()).chain([DATABASES.tag(), RESOURCE_GROUPS.tag()]) {
+    for tag in (USERS.tag()..=ROLE_CUTS.tag()).chain([DATABASES.tag(), GROUP_DATABASES.tag(), RESOURCE_GROUPS.tag()]) {
         txn.scan_prefix(Space::STATE, &[tag], &mut |key, row| {
             rows.push((key.to_vec(), FormerRow { row: row.to_vec() }));
             Ok(ControlFlow::Continue(()))

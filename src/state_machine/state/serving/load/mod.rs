@@ -2,9 +2,11 @@
 //! one row. Its `partitions` are the loaded partitions, or the released partitions if the load type is `Collection`.
 
 mod abort;
+pub mod allowed_groups;
 mod awaited;
 mod load_collection;
 mod load_partitions;
+pub mod memory;
 mod pending_l0;
 mod release_collection;
 mod release_partitions;
@@ -20,7 +22,7 @@ pub use release_collection::ReleaseCollection;
 pub use release_partitions::ReleasePartitions;
 pub(crate) use row::{add_partition, remove, remove_partition};
 pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, default_load_fields};
-pub(crate) use settings::{on_properties_set, preload};
+pub(crate) use settings::{on_moving, on_properties_set, preload};
 
 use crate::state::engine::registry::{commands, replies};
 

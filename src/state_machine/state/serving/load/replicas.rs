@@ -1,5 +1,6 @@
 //! Assigns the replicas of a load to resource groups, reusing existing replica ids where possible.
 
+use super::allowed_groups;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::cluster::id;
@@ -88,5 +89,7 @@ pub(crate) fn check_and_change(
 ) -> Result<bool, ApplyError> {
     check_groups(groups, &group::all(ctx.txn)?)?;
     check_count(groups.len())?;
+    let database = allowed_groups::database_of(ctx.txn, collection_id)?;
+    allowed_groups::check(ctx.txn, &database, groups.iter().map(String::as_str))?;
     change(ctx, collection_id, groups, ts)
 }

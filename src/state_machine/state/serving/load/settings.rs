@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::load_collection::LoadCollection;
-use super::replicas;
+use super::memory::MemoryBudget;
+use super::{allowed_groups, replicas};
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
@@ -88,14 +89,22 @@ pub(crate) fn inherited_property<'p>(
     property_value(&row.properties, key).or_else(|| property_value(&database.properties, database_key))
 }
 
+fn split_groups(value: &str) -> impl Iterator<Item = &str> {
+    value.split(',').map(str::trim).filter(|group| !group.is_empty())
+}
+
+/// Returns the resource groups that these properties name.
+pub(super) fn named_groups(set: &Properties) -> impl Iterator<Item = &str> {
+    set.iter().filter(|(key, _)| GROUP_KEYS.contains(&key.as_str())).flat_map(|(_, value)| split_groups(value))
+}
+
 impl LoadSettings {
     /// Returns the settings in the properties of a collection, or else in those of its database.
     pub fn from_properties(row: &store::Collection, database: &store::Database) -> Self {
         let property = |keys| inherited_property(row, database, keys).unwrap_or_default();
-        let groups = property(GROUP_KEYS).split(',').map(str::trim).filter(|group| !group.is_empty());
         LoadSettings {
             replicas: property(REPLICA_KEYS).parse().unwrap_or(0),
-            groups: groups.map(str::to_owned).collect(),
+            groups: split_groups(property(GROUP_KEYS)).map(str::to_owned).collect(),
         }
     }
 
@@ -148,31 +157,54 @@ pub fn default_load_fields(schema: &CollectionSchema) -> impl Iterator<Item = &F
 }
 
 /// Updates the replicas of the loaded collections among `collections`. Without `settings`, each uses its own
-/// properties. Returns whether any load changed.
+/// properties, as far as its memory ceiling allows. Returns whether any load changed.
 pub(crate) fn configure(
     ctx: &mut CommandContext<'_, '_>,
     collections: &[i64],
     settings: Option<&LoadSettings>,
 ) -> Result<bool, ApplyError> {
     let all_groups = group::all(ctx.txn)?;
+    let mut budget = MemoryBudget::default();
     let mut changed = false;
     for id in collections {
-        let (Some(load), Some(row)) = (LOADS.get(ctx.txn, id)?, COLLECTIONS.get(ctx.txn, id)?) else { continue };
-        let props = LoadSettings::from_properties(&row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
-        match settings.unwrap_or(&props).resolve_among(&load.replicas, &all_groups) {
-            Ok(groups) => changed |= replicas::change(ctx, *id, &groups, ctx.now_ms << LOGICAL_BITS)?,
-            Err(error) if settings.is_some() => return Err(error.into()),
-            // As in Milvus, properties may refer to missing groups. The next load request reports the error.
-            Err(_) => {}
+        match configure_one(ctx, *id, settings, &all_groups, &mut budget) {
+            Ok(has_changed) => changed |= has_changed,
+            Err(ApplyError::Rejected(Rejection::QuotaExceeded { .. })) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(changed)
 }
 
+/// `settings` come from an operator, so they may exceed the memory ceiling.
+fn configure_one(
+    ctx: &mut CommandContext<'_, '_>,
+    id: i64,
+    settings: Option<&LoadSettings>,
+    all_groups: &GroupMap,
+    budget: &mut MemoryBudget,
+) -> Result<bool, ApplyError> {
+    let (Some(load), Some(row)) = (LOADS.get(ctx.txn, &id)?, COLLECTIONS.get(ctx.txn, &id)?) else { return Ok(false) };
+    let database = DATABASES.get_or_default(ctx.txn, &row.database_id)?;
+    let props = LoadSettings::from_properties(&row, &database);
+    let groups = match settings.unwrap_or(&props).resolve_among(&load.replicas, all_groups) {
+        Ok(groups) => allowed_groups::confine(ctx.txn, &database, groups)?,
+        Err(error) if settings.is_some() => return Err(error.into()),
+        // As in Milvus, properties may refer to missing groups. The next load request reports the error.
+        Err(_) => return Ok(false),
+    };
+    if settings.is_none() {
+        budget.admit(ctx.txn, &database, Some(&load), (&load, groups.len()))?;
+    }
+    replicas::change(ctx, id, &groups, ctx.now_ms << LOGICAL_BITS)
+}
+
 /// Applies the properties that were just set on a collection to its load.
 pub(crate) fn on_properties_set(ctx: &mut CommandContext<'_, '_>, id: i64, set: &Properties) -> Result<(), ApplyError> {
     if ctx.rules.properties_change_loads() && LoadSettings::has_any_key(set) {
-        configure(ctx, &[id], None)?;
+        allowed_groups::check_properties(ctx.txn, &allowed_groups::database_of(ctx.txn, id)?, set)?;
+        let all_groups = group::all(ctx.txn)?;
+        configure_one(ctx, id, None, &all_groups, &mut MemoryBudget::default())?;
     }
     if set.iter().any(|(key, _)| key == PRELOAD) {
         preload(ctx, &COLLECTIONS.get_or_default(ctx.txn, &id)?)?;
@@ -188,10 +220,11 @@ pub(crate) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::Collection)
         return Ok(());
     }
     let cluster = ClusterReplicas::from_row(BALANCE.get_or_default(ctx.txn, &())?);
-    let settings =
-        cluster.effective(LoadSettings::default(), row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
+    let database = DATABASES.get_or_default(ctx.txn, &row.database_id)?;
+    let settings = cluster.effective(LoadSettings::default(), row, &database);
     let all = group::all(ctx.txn)?;
     let Ok(replicas) = settings.resolve_among(&[], &all) else { return Ok(()) };
+    let replicas = allowed_groups::confine(ctx.txn, &database, replicas)?;
     let fields = default_load_fields(&row.decoded_schema()?).map(|field| field.field_id).collect();
     let load = LoadCollection { collection_id: row.id, replicas, fields, ts: ctx.now_ms << LOGICAL_BITS };
     match load.apply(ctx) {
@@ -199,4 +232,11 @@ pub(crate) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::Collection)
         Ok(_) | Err(ApplyError::Rejected(_)) => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Subjects the load of a collection to the ceilings of the database that it is about to move to.
+pub(crate) fn on_moving(ctx: &mut CommandContext<'_, '_>, id: i64, to: &store::Database) -> Result<(), ApplyError> {
+    let Some(load) = LOADS.get(ctx.txn, &id)? else { return Ok(()) };
+    MemoryBudget::default().admit(ctx.txn, to, None, (&load, load.replicas.len()))?;
+    allowed_groups::move_replicas(ctx, to, &load)
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::{Loaded, awaited, pending_l0, replicas};
+use super::memory::MemoryBudget;
+use super::{Loaded, allowed_groups, awaited, pending_l0, replicas};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{index, schema};
 use crate::state::engine::limits::MAX_LOADED_PARTITIONS;
-use crate::state::engine::tables::LOADS;
+use crate::state::engine::tables::{DATABASES, LOADS};
 use crate::state::{ApplyError, CommandContext, Event};
 
 pub(super) struct LoadSpec<'a> {
@@ -34,6 +35,9 @@ impl LoadSpec<'_> {
         pending_l0::check_no_pending_l0(ctx, collection, old.is_none())?;
         row.collection_id = collection.id;
         row.fields = validate_fields(ctx, collection, self.fields)?;
+        let database = DATABASES.get_or_default(ctx.txn, &collection.database_id)?;
+        allowed_groups::check(ctx.txn, &database, self.replicas.iter().map(String::as_str))?;
+        MemoryBudget::default().admit(ctx.txn, &database, old, (&row, self.replicas.len()))?;
         row.replicas = replicas::assign(ctx, std::mem::take(&mut row.replicas), self.replicas)?;
         awaited::clear_failure(ctx.txn, collection.id)?;
         if old == Some(&row) {

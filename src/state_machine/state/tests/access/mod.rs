@@ -3,6 +3,7 @@
 mod databases;
 mod examples;
 mod model_test;
+mod overlaps;
 mod removals;
 mod shifts;
 

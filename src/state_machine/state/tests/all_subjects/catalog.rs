@@ -254,3 +254,25 @@ pub fn roles_and_grants(picker: &mut Picker<'_>) -> Option<Command> {
         _ => AccessCommand::Sweep(SweepGrants),
     }))
 }
+
+pub fn ceilings_and_overlaps(picker: &mut Picker<'_>) -> Option<Command> {
+    let database = database(picker);
+    let user = picker.name(&["t", "u"]);
+    Some(match picker.below(8) {
+        0..=2 => {
+            let groups = picker.some(&GROUPS, 2).into_iter().map(str::to_owned).collect();
+            SetCeilings { database, amounts: Vec::new(), resource_groups: Some(groups) }.into()
+        }
+        3 | 4 => {
+            let ceiling = picker.pick(&[Ceiling::Memory, Ceiling::Collections])?;
+            let amount = picker.pick(&[None, None, Some(2), Some(1000)])?;
+            SetCeilings { database, amounts: vec![(ceiling, amount)], resource_groups: None }.into()
+        }
+        5 | 6 => {
+            let replace = RotationStep::Replace { password_hash: "next".into(), overlap_ms: 5000 };
+            let step = picker.pick(&[RotationStep::Announce, RotationStep::Route, replace])?;
+            RotatePassword { user, is_unrestricted: false, step }.into()
+        }
+        _ => EndOverlap { user, only_if_due: picker.one_in(2) }.into(),
+    })
+}

@@ -22,7 +22,7 @@ use crate::state::*;
 type Generator = fn(&mut Picker<'_>) -> Option<Command>;
 
 /// ((generator, mean burst length), weight). Bursts from one generator let long chains of commands complete.
-const GENERATORS: [((Generator, u32), u32); 20] = [
+const GENERATORS: [((Generator, u32), u32); 21] = [
     ((catalog::databases_and_collections, 5), 4),
     ((catalog::dropped_collections, 12), 2),
     ((catalog::parts, 5), 4),
@@ -43,6 +43,7 @@ const GENERATORS: [((Generator, u32), u32); 20] = [
     ((cluster::operators, 3), 1),
     ((collection_snapshots::any, 14), 3),
     ((catalog::replacements, 6), 2),
+    ((catalog::ceilings_and_overlaps, 3), 1),
 ];
 
 /// Runs the commands of one seed. Returns the names of the accepted commands that changed their subsystem's rows.
@@ -104,6 +105,7 @@ const REQUIRED_COMMANDS: &str = "\
     ack_broadcast keep_backup save_segment save_checkpoints finish_work order_compactions import_write import_complete \
     begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator \
     close_collection cut_collection_snapshot replace_index advance_index_replacement \
+    set_ceilings rotate_password end_password_overlap \
     create_collection_snapshot drop_collection_snapshot restore_collection_snapshot finish_restore_task";
 
 /// Runs seeds until all these commands have had an effect.

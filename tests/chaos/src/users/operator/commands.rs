@@ -23,6 +23,7 @@ const READ_ONLY_VERBS: &[&str] = &[
     "jobs",
     "list",
     "ok-to-stop",
+    "overlaps",
     "plan",
     "problems",
     "recoveries",

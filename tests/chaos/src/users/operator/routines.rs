@@ -17,6 +17,21 @@ pub type RoutineAction = [&'static str; 3];
 /// The drop of the database deletes this grant, unless the cluster has an older apply version.
 const GRANT_IN_DATABASE: RoutineAction = ["grant add public Search --database NAME", "grant list", "NAME"];
 
+/// Only a cluster with the latest apply version has these commands.
+const NEWER_ROUTINE: &[RoutineAction] = &[
+    ["db create NAME", "db list", "NAME"],
+    ["group create NAME", "group list", "NAME"],
+    ["ceiling set NAME --search 4711 --memory 1GiB --resource-groups NAME", "ceiling list", "[\"NAME\"]"],
+    ["ceiling set NAME --disk 4712", "ceiling list NAME", "4711"],
+    ["ceiling unset NAME search", "ceiling list NAME", "!4711"],
+    ["db drop NAME", "ceiling list", "!NAME"],
+    ["group drop NAME", "group list", "!NAME"],
+    ["user create NAME --password-file FILE", "user list", "NAME"],
+    ["user password NAME --password-file FILE --overlap 24h", "user overlaps", "NAME"],
+    ["user end-overlap NAME", "user overlaps", "!NAME"],
+    ["user drop NAME", "user list", "!NAME"],
+];
+
 /// Each routine cleans up after itself.
 pub const ROUTINES: &[&[RoutineAction]] = &[
     &[
@@ -66,6 +81,7 @@ pub const ROUTINES: &[&[RoutineAction]] = &[
         ["log level info", "", ""],
         ["snapshot trigger", "", ""],
     ],
+    NEWER_ROUTINE,
 ];
 
 const SCHEMA: &str = r#"{"fields": [
@@ -83,7 +99,8 @@ impl Operator<'_> {
         let expand = |text: &str| placeholders.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
         // A command that has failed may still have effect, and undo a later one.
         let is_certain = Cell::new(true);
-        for action in ROUTINES.choose(&mut rand::rng()).copied().unwrap_or_default() {
+        let routine = ROUTINES.choose(&mut rand::rng()).copied();
+        for action in routine.filter(|it| *it != NEWER_ROUTINE || !self.site.setup.is_older).unwrap_or_default() {
             if *action != GRANT_IN_DATABASE || !self.site.setup.is_older {
                 self.run_twice(&action.map(expand), &is_certain).await;
             }
