@@ -19,6 +19,19 @@ async fn save(cluster: &Cluster) -> (PathBuf, Value) {
     (file, saved)
 }
 
+/// Releases up to 0.5.0 printed ids and timestamps as numbers.
+fn with_quoted_ids(value: &Value) -> Value {
+    let member = |(key, value): (&String, &Value)| match (key.as_str(), value) {
+        ("id" | "created_timestamp", Value::Number(number)) => (key.clone(), number.to_string().into()),
+        _ => (key.clone(), with_quoted_ids(value)),
+    };
+    match value {
+        Value::Array(items) => items.iter().map(with_quoted_ids).collect(),
+        Value::Object(members) => Value::Object(members.iter().map(member).collect()),
+        other => other.clone(),
+    }
+}
+
 async fn is_up_to_date(cluster: &Cluster) -> Option<()> {
     let status: Value = serde_json::from_str(&cluster.ctl(&["-o", "json", "cluster", "status"]).await.stdout).ok()?;
     let is_newest = |node: &Value| {
@@ -162,7 +175,8 @@ async fn a_backup_of_a_released_build_becomes_a_new_cluster() {
         cluster.ctl(&["doctor"]).await.ok();
         for what in ["db", "collection", "alias", "user", "role"] {
             let listed = cluster.ctl(&["-o", "json", what, "list"]).await.json();
-            assert_eq!(listed, expected[format!("roostctl {what} list")], "{}", released.display());
+            let expected = with_quoted_ids(&expected[format!("roostctl {what} list")]);
+            assert_eq!(listed, expected, "{}", released.display());
         }
     }
 }

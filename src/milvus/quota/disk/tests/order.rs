@@ -8,14 +8,14 @@ use crate::quota::disk::usage::StaleScopes;
 
 const SETTINGS: &str = "cluster: 14, database: 8, collection: 5, partition: 3";
 
-/// The reference implementation: compares each quota with the sum of all rows in its scope.
+/// The reference implementation: compares each quota, which a property only lowers, with the rows in its scope.
 fn expected_full_scopes(read: &dyn Read, quota: &QuotaConfig) -> ExhaustedScopes {
     let totals = SEGMENT_TOTALS.page(read, &(), None, usize::MAX).unwrap();
     let collections: BTreeMap<i64, store::Collection> =
         COLLECTIONS.page(read, &(), None, usize::MAX).unwrap().into_iter().collect();
     let is_full = |own: &[store::Property], key: &str, set: f64, belongs: &dyn Fn(i64, i64) -> bool| {
         let own = own.iter().find(|property| property.key == key);
-        let most = own.map_or(set, |property| property.value.parse::<f64>().unwrap() * MIB as f64);
+        let most = own.map_or(set, |property| set.min(property.value.parse::<f64>().unwrap() * MIB as f64));
         let rows = totals.iter().filter(|((collection, partition), _)| belongs(*collection, *partition));
         let bytes: i64 = rows.map(|(_, row)| row.disk_bytes).sum();
         bytes > 0 && bytes as f64 >= most
