@@ -101,6 +101,7 @@ async fn a_wiped_disk_under_a_known_id_is_refused_and_the_others_continue() {
     cluster.kill(victim);
     drop(wiped);
     cluster.propose(&Op::put("key", "w")).await;
+    drop(rocks(&cluster.dir(victim)).unwrap());
     // The old disk is accepted again.
     fs::remove_dir_all(cluster.dir(victim)).unwrap();
     fs::rename(cluster.dir(victim).with_extension("wiped"), cluster.dir(victim)).unwrap();

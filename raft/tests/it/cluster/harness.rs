@@ -31,9 +31,10 @@ static CLUSTER_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Several hosts and their disks.
 pub struct Cluster {
+    /// The first field, so that the nodes stop before their disks are deleted. A failed sync aborts the process.
+    pub hosts: BTreeMap<NodeId, TestHost>,
     root: TempDir,
     pub ports: Ports,
-    pub hosts: BTreeMap<NodeId, TestHost>,
     pub members: BTreeMap<NodeId, Member>,
     first: BTreeMap<NodeId, Member>,
     /// Adjusts the configuration of every node that is started from now on.
