@@ -1,6 +1,6 @@
 //! The segment RPCs that Milvus' nodes call.
 //!
-//! - this file: loads segments with their files; `read`: read-only RPCs;
+//! - this file: loads segments with their files; `read`: read-only RPCs; `totals`: sums of a segment's files;
 //! - `save`: streaming nodes create segments and save their binlogs; `channel`: vchannel checkpoints;
 //! - `mark`: explicit state changes; `legacy`: RPCs of older nodes; `rejected`: tracks rejected saves;
 //! - `sweep`: drops the remaining segments of large partitions and vchannels.
@@ -14,6 +14,7 @@ mod save;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod totals;
 
 use std::io;
 

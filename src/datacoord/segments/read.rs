@@ -15,7 +15,7 @@ use roost_state_machine::pb::data::{
 use roost_state_machine::pb::store::WorkerRole;
 use roost_state_machine::state::View;
 
-use super::segment_infos;
+use super::{segment_infos, totals};
 use crate::recovery::SuccessorDeletes;
 use crate::{DataCoord, recovery};
 
@@ -33,6 +33,7 @@ impl DataCoord {
         let read = move |view: &View<'_>| {
             let mut infos = segment_infos(view, &ids)?;
             for info in &mut infos {
+                info.stats = totals::compute(info);
                 SuccessorDeletes::read(view, info.id, &root)?.add_to(info);
             }
             let is_visible = |info: &data::SegmentInfo| with_dropped || info.state() != SegmentState::Dropped;

@@ -141,7 +141,7 @@ impl Flusher {
         for ids in [info.unflushed_segment_ids, info.flushed_segment_ids] {
             for segment in self.fetch_segments(ids).await? {
                 if !WriteBuffer::can_recover(&segment) {
-                    self.node.crash("a growing segment of storage V3 lacks its manifest or its formats");
+                    self.node.crash("a growing segment of storage V3 lacks its manifest, formats or totals");
                 }
                 segments.insert(segment.id, WriteBuffer::recover(segment));
             }

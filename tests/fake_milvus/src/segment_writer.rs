@@ -1,6 +1,6 @@
 //! Buffers the rows of growing segments, writes them to binlogs, and reports the binlogs with SaveBinlogPaths.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roost_platform::objects::files::{BinlogKind, SegmentPath};
 use roost_state_machine::pb::common::MsgBase;
@@ -59,7 +59,8 @@ impl WriteBuffer {
     /// Whether a real node could resume writing the segment from this description.
     pub fn can_recover(segment: &SegmentInfo) -> bool {
         let has_formats = segment.binlogs.iter().all(|group| group.format == FORMAT);
-        segment.storage_version != V3 || (has_formats && !segment.manifest_path.is_empty())
+        segment.storage_version != V3
+            || (has_formats && !segment.manifest_path.is_empty() && has_column_groups(segment))
     }
 
     /// Restores the buffer from the coordinator's segment info.
@@ -235,6 +236,14 @@ impl SegmentWriter<'_> {
     async fn send(&self, request: SaveBinlogPathsRequest) -> Result<(), Status> {
         call_datacoord!(self.node, SaveBinlogPaths, save_binlog_paths, request).await.map(drop)
     }
+}
+
+/// Milvus 3.0.8 takes the ids of a segment's column groups from its totals, which must have the fields of each.
+fn has_column_groups(segment: &SegmentInfo) -> bool {
+    let fields = |ids: &Vec<i64>| BTreeSet::from_iter(ids.iter().copied());
+    let totals = segment.stats.iter().flat_map(|stats| &stats.load_resource).flat_map(|load| &load.column_groups);
+    let written = BTreeSet::from_iter(segment.binlogs.iter().map(|group| fields(&group.child_fields)));
+    segment.num_of_rows == 0 || written == totals.map(|group| fields(&group.field_ids)).collect()
 }
 
 /// Appends new binlogs to those of the same column group.

@@ -214,4 +214,5 @@ async fn a_growing_segment_keeps_what_a_node_of_3_0_needs_to_take_it_over() {
     let saved = cluster.infos(false).await.infos.remove(0);
     assert_eq!((saved.schema_version, &saved.manifest_path), (7, &begun.manifest_path));
     assert!(!saved.binlogs.is_empty() && saved.binlogs.iter().all(|group| group.format == "parquet"));
+    assert_eq!(saved.stats.unwrap().load_resource.unwrap().column_groups.len(), saved.binlogs.len());
 }
