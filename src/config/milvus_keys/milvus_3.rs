@@ -7,6 +7,10 @@ const LOB_SCAN: &str = "the scan of garbage collection also deletes unused LOB f
 const EXTERNAL: &str = "Roost does not serve external collections";
 const IN_RAFT_STATE: &str = "Roost keeps the records of snapshots in its state, not in the object store";
 const OWN_BACKOFF: &str = "Roost has its own retry backoff";
+const AUTOSCALE: &str = "Roost admits a load by the memory that query nodes have now";
+const ONE_ENTRY: &str = "Roost changes segments in Raft entries, and stages no groups of changes";
+const IMPORT_V3: &str = "Roost gives data nodes no tasks of ImportTaskV3";
+const EACH_NODE: &str = "Roost throttles writes by the memory of single query nodes, not by their average";
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::unused("dataCoord.compaction.bumpSchemaVersion.enabled", "false", BACKFILL),
@@ -76,5 +80,25 @@ pub(super) const KEYS: &[KeySpec] = &[
         "dataCoord.enableArraySortIndex",
         "auto",
         "Roost does not ask data nodes for sorted indexes of arrays",
+    ),
+    KeySpec::unused("queryCoord.autoscale.precheckEnabled", "false", AUTOSCALE),
+    KeySpec::unused("queryCoord.autoscale.enabled", "false", AUTOSCALE),
+    KeySpec::unused("queryCoord.autoscale.maxMemoryLimit", "0", AUTOSCALE),
+    KeySpec::unused("queryCoord.autoscale.maxDiskLimit", "0", AUTOSCALE),
+    KeySpec::unused("dataCoord.segmentChange.stagingTimeout", "3600", ONE_ENTRY),
+    KeySpec::unused("dataCoord.segmentChange.maxMembersPerGroup", "512", ONE_ENTRY),
+    KeySpec::unused("dataCoord.import.enableImportV3", "auto", IMPORT_V3),
+    KeySpec::unused("dataCoord.import.fragmentSizeInMB", "128", IMPORT_V3),
+    KeySpec::unused("dataCoord.import.fragmentMergeFanIn", "128", IMPORT_V3),
+    KeySpec::unused("dataCoord.import.reshardResidentBucketCap", "16", IMPORT_V3),
+    KeySpec::unused("dataCoord.import.reshardFlushConcurrency", "2", IMPORT_V3),
+    KeySpec::unused("dataCoord.import.reshardMemoryExpansionFactor", "1.65", IMPORT_V3),
+    KeySpec::unused("quotaAndLimits.limitWriting.memProtection.queryNodeMemoryAvgLowWaterLevel", "0.85", EACH_NODE),
+    KeySpec::unused("quotaAndLimits.limitWriting.memProtection.queryNodeMemoryAvgHighWaterLevel", "0.95", EACH_NODE),
+    KeySpec::unused("dataCoord.compaction.maxFragmentsPerGroup", "8", "Roost merges small segments by its own rules"),
+    KeySpec::unused(
+        "streaming.walBalancer.nodeLostGracePeriod",
+        "5s",
+        "Roost has its own rules for a lost streaming node",
     ),
 ];

@@ -20,6 +20,11 @@ pub(super) const KEYS: &[KeySpec] = &[
         "proxies use it, but Roost's port takes autoIndex.params.build",
     ),
     KeySpec::unused("common.enableVectorClusteringKey", "false", EXPLICIT_KEY_ONLY),
+    KeySpec::unused(
+        "common.security.managementMetricsOnly",
+        "false",
+        "nodes obey it, but Roost's HTTP port keeps its management routes, which check their callers",
+    ),
     KeySpec::unused("common.ttMsgEnabled", "true", "streaming nodes write the time ticks"),
     KeySpec::unused("common.usePartitionKeyAsClusteringKey", "false", EXPLICIT_KEY_ONLY),
     KeySpec::unused("common.useVectorAsClusteringKey", "false", EXPLICIT_KEY_ONLY),

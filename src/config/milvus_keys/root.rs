@@ -133,6 +133,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::mapped("common.security.readonly.privileges", "", "security.privilege_groups.read_only", V1_GROUP),
     KeySpec::mapped("common.security.readwrite.privileges", "", "security.privilege_groups.read_write", V1_GROUP),
     KeySpec::mapped("common.security.admin.privileges", "", "security.privilege_groups.admin", V1_GROUP),
+    KeySpec::refused("common.security.passwordHashAlgorithm", "bcrypt", "Roost stores and verifies only bcrypt hashes"),
     KeySpec::refused(
         "builtinRoles.enable",
         "false",

@@ -188,6 +188,16 @@ fn a_security_key_is_followed_or_refused() {
 }
 
 #[test]
+fn the_security_keys_that_patch_releases_ship_are_accepted() {
+    let read = |keys: &str| read_user_yaml(&format!("common: {{ security: {{ {keys} }} }}"), &[]).settings();
+    let shipped =
+        r#"passwordHashAlgorithm: bcrypt, credentialBrokerAllowedEndpoints: "[]", managementMetricsOnly: false"#;
+    let settings = read(shipped);
+    assert!(settings.errors.is_empty() && settings.warnings.is_empty(), "{:?}", (settings.errors, settings.warnings));
+    assert_one(&read("passwordHashAlgorithm: pbkdf2-sha512").errors, &["refused", "only bcrypt"]);
+}
+
+#[test]
 fn keys_of_the_cluster_give_only_the_settings_that_they_affect() {
     let config = read_user_yaml("minio: {address: s3, bucketName: b}", &[]);
     let changed = config.translate_overrides(&map(&[("minioport", "443"), ("unknown", "1")]));
