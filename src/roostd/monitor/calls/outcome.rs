@@ -88,6 +88,9 @@ impl RecordedResult {
             Code::Unavailable | Code::Aborted => CallOutcome::Retry,
             Code::ResourceExhausted if contains("too many") => CallOutcome::Retry,
             Code::ResourceExhausted if contains("space exceeded") || contains("disk limit") => CallOutcome::Error,
+            // A proxy of Milvus 3.0 has no reply for a hybrid search that its limiter rejects, and sends only the text.
+            Code::Unknown if contains("rate limit exceeded[") => CallOutcome::Retry,
+            Code::Unknown if contains("quota exceeded[") => CallOutcome::Refused,
             Code::Cancelled | Code::Unknown | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
                 CallOutcome::Error
             }
@@ -159,6 +162,16 @@ mod tests {
         let unspecific = Rejection::NotPrimary.to_status();
         assert_eq!(RecordedResult::from_milvus(unspecific.clone(), false).outcome, CallOutcome::Refused);
         assert_eq!(RecordedResult::from_milvus(unspecific, true).outcome, CallOutcome::Error);
+    }
+
+    #[test]
+    fn a_hybrid_search_above_its_rate_is_no_error_of_the_server() {
+        let outcome = |text: &str| RecordedResult::from_grpc(&tonic::Status::unknown(text)).outcome;
+        let limited =
+            "request is rejected by grpc RateLimiter middleware, please retry later: rate limit exceeded[rate=2]";
+        assert_eq!(outcome(limited), CallOutcome::Retry);
+        assert_eq!(outcome("quota exceeded[reason=rate type: DQLSearch]"), CallOutcome::Refused);
+        assert_eq!(outcome("anything else"), CallOutcome::Error);
     }
 
     #[test]
