@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Subcommand;
 use roost_config::SegmentPolicy;
 use roost_state_machine::pb::query::{
-    LoadBalanceRequest, LoadCollectionRequest, LoadPartitionsRequest, ReleaseCollectionRequest,
+    LoadBalanceRequest, LoadCollectionRequest, LoadPartitionsRequest, ReleaseCollectionRequest, ShowPartitionsRequest,
 };
 use roost_state_machine::pb::serving::*;
 use serde::Serialize;
@@ -23,9 +23,9 @@ use super::{option, partition};
 const LIST_JSON: &str = "\
 JSON: {\"loads\": [{\"collection_id\", \"database\", \"collection\", \"percent\", \"groups\", \"error\", \"replicas\",
   \"answering\": replicas that answer searches, or null before the leader's first check,
-  \"idle\": released until its next search}]}";
+  \"idle\": released until its next search, \"given_up\": why a part of the last request was}]}";
 const START_HELP: &str = "\
-With --wait, it is done when every replica answers searches.
+With --wait, it is done when every replica answers searches. It fails if a part of the load is given up.
 
 JSON: {\"kind\": \"collection\", \"name\", \"done\": \"loading\", or \"loaded\" with --wait}";
 const PLAN_JSON: &str = "\
@@ -114,10 +114,10 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List { unfinished } => list(ctx, unfinished).await,
         Command::Start { target, desired, partition, field, wait } => {
-            let id = start(ctx, &target, desired, &partition, &field).await?;
+            let requested = start(ctx, &target, desired, &partition, &field).await?;
             let Some(limit) = wait.limit() else { return target.print_done(ctx, "loading") };
-            wait::until(&format!("the load of {}", target.name()), limit, async || poll(ctx, &target, id).await)
-                .await?;
+            let subject = format!("the load of {}", target.name());
+            wait::until(&subject, limit, async || poll(ctx, &subject, &requested).await).await?;
             target.print_done(ctx, "loaded")
         }
         Command::Release(target) => {
@@ -156,14 +156,20 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     }
 }
 
-/// Returns the id of the collection.
+/// What a load has requested.
+struct RequestedLoad {
+    collection_id: i64,
+    /// Empty for the whole collection.
+    partition_ids: Vec<i64>,
+}
+
 async fn start(
     ctx: &Context,
     target: &CollectionArg,
     desired: ReplicaArgs,
     partitions: &[String],
     fields: &[String],
-) -> Result<i64, CtlError> {
+) -> Result<RequestedLoad, CtlError> {
     let description = target.inspect(ctx).await?.description.unwrap_or_default();
     let (replica_number, resource_groups) = desired.into_parts();
     let collection_id = description.collection_id;
@@ -171,6 +177,7 @@ async fn start(
     let members = schema.struct_array_fields.into_iter().flat_map(|parent| parent.fields);
     let known = schema.fields.into_iter().chain(members).map(|field| (field.name, field.field_id));
     let load_fields = ids_of(target, "field", fields, &known.collect())?;
+    let mut partition_ids = Vec::new();
     if partitions.is_empty() {
         let request =
             LoadCollectionRequest { collection_id, replica_number, resource_groups, load_fields, ..Default::default() };
@@ -178,9 +185,10 @@ async fn start(
     } else {
         let known = partition::fetch_all(ctx, target.scope.db.clone(), target.collection.clone()).await?;
         let known = known.into_iter().map(|partition| (partition.name, partition.id));
+        partition_ids = ids_of(target, "partition", partitions, &known.collect())?;
         let request = LoadPartitionsRequest {
             collection_id,
-            partition_i_ds: ids_of(target, "partition", partitions, &known.collect())?,
+            partition_i_ds: partition_ids.clone(),
             replica_number,
             resource_groups,
             load_fields,
@@ -188,21 +196,42 @@ async fn start(
         };
         call_querycoord(ctx, request, async |api, req| api.load_partitions(req).await).await?;
     }
-    Ok(collection_id)
+    Ok(RequestedLoad { collection_id, partition_ids })
 }
 
-async fn poll(ctx: &Context, target: &CollectionArg, id: i64) -> Result<Poll<()>, CtlError> {
+async fn poll(ctx: &Context, subject: &str, requested: &RequestedLoad) -> Result<Poll<()>, CtlError> {
+    let id = requested.collection_id;
     let loads = call_serving(ctx, ListLoadsRequest {}, async |api, req| api.list_loads(req).await).await?.loads;
     let Some(load) = loads.into_iter().find(|load| load.collection_id == id) else {
         let advice = format!("see `roostctl event list --collection-id {id}`");
-        return Err(CtlError::Failed(format!("the load of {} was released or given up; {advice}", target.name())));
+        return Err(CtlError::Failed(format!("{subject} was released or given up; {advice}")));
     };
+    if !load.given_up.is_empty() {
+        return Err(CtlError::Failed(format!("{subject} was given up: {}", one_line(&load.given_up))));
+    }
+    check_partitions(ctx, subject, requested).await?;
     if is_served(&load) {
         return Ok(Poll::Done(()));
     }
     let answering = format!("{} of {} replicas answer", load.answering.unwrap_or(0), load.replicas);
     let detail = non_empty(load.error).unwrap_or(answering);
     Ok(Poll::Pending(Progress { state: "loading".to_owned(), percent: Some(load.percent), detail }))
+}
+
+/// Partitions that were given up are released, which leaves the load of the others complete.
+async fn check_partitions(ctx: &Context, subject: &str, requested: &RequestedLoad) -> Result<(), CtlError> {
+    if requested.partition_ids.is_empty() {
+        return Ok(());
+    }
+    let partition_i_ds = requested.partition_ids.clone();
+    let request =
+        ShowPartitionsRequest { collection_id: requested.collection_id, partition_i_ds, ..Default::default() };
+    match call_querycoord(ctx, request, async |api, req| api.show_load_partitions(req).await).await {
+        Err(error) if !error.is_transient() => {
+            Err(CtlError::Failed(format!("{subject} was released or given up: {error}")))
+        }
+        result => result.map(drop),
+    }
 }
 
 fn is_served(load: &Load) -> bool {

@@ -16,7 +16,7 @@ use roost_state_machine::state::{GroupConfig, View};
 use tonic::{Request, Response, Status};
 
 use super::serving::live_nodes;
-use super::{QueryCoord, collection_percent};
+use super::{LoadProgress, QueryCoord};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -66,16 +66,18 @@ impl QueryCoord {
             let mut loads = Vec::new();
             for load in rows {
                 let Some(row) = view.collection_by_id(load.collection_id)? else { continue };
+                let Some(progress) = LoadProgress::read(view, row.id)? else { continue };
                 loads.push(Load {
                     collection_id: row.id,
                     database: view.database_by_id(row.database_id)?.unwrap_or_default().name,
                     collection: row.name,
-                    percent: collection_percent(view, row.id)?.unwrap_or(0),
+                    percent: progress.percent(),
                     replicas: saturating_u32(load.replicas.len()),
                     answering: None,
                     idle: view.serving(row.id)?.is_idle(),
                     groups: load.replicas.into_iter().map(|replica| replica.resource_group).collect(),
                     error: cache.stall_reason(row.id).unwrap_or_default(),
+                    given_up: progress.why_given_up(cache.abort_reason(row.id)).unwrap_or_default(),
                 });
             }
             Ok(loads)

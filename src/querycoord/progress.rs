@@ -61,6 +61,16 @@ impl LoadProgress {
         self.serving.as_ref().is_some_and(|serving| !serving.awaited_replicas.is_empty())
     }
 
+    /// Returns why a part of the load was given up. `abort_reason` is the leader's, which outlasts that part.
+    pub(super) fn why_given_up(&self, abort_reason: Option<String>) -> Option<String> {
+        let failure = &self.serving.as_ref()?.failure;
+        if !failure.is_empty() {
+            return Some(format!("loading some partitions was aborted; the others keep serving: {failure}"));
+        }
+        let reason = abort_reason.filter(|_| self.has_pending_replicas())?;
+        Some(format!("the new replicas are not serving; the others keep serving: {reason}"))
+    }
+
     /// Returns `None` if the partition is not to be loaded.
     pub fn partition_percent(&self, id: i64) -> Option<i64> {
         if !self.load.includes(id) {
@@ -127,16 +137,7 @@ impl QueryCoord {
     /// Fails if partitions or new replicas have made no progress within the load timeout.
     fn check_aborted(&self, overall: &LoadProgress) -> Result<(), Rejection> {
         let id = overall.load.collection_id;
-        let failure = overall.serving.as_ref().map_or("", |serving| &serving.failure);
-        let detail = match self.serving.cache.abort_reason(id) {
-            _ if !failure.is_empty() => {
-                format!("loading some partitions was aborted; the others keep serving: {failure}")
-            }
-            Some(reason) if overall.has_pending_replicas() => {
-                format!("the new replicas are not serving; the others keep serving: {reason}")
-            }
-            _ => return Ok(()),
-        };
+        let Some(detail) = overall.why_given_up(self.serving.cache.abort_reason(id)) else { return Ok(()) };
         Err(Rejection::CollectionNotLoaded { collection: id.to_string(), detail })
     }
 

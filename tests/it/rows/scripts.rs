@@ -80,3 +80,24 @@ async fn an_import_an_index_and_a_load_are_waited_for() {
     env.check_rows("after the failed import").await;
     env.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_fails_if_a_part_of_its_load_is_given_up() {
+    let mut env = TestEnv::start_with(vec![("ROOST_QUERY_LOAD_TIMEOUT_MS", "3000".to_owned())], SESSION_S).await;
+    env.create_index().await;
+    let large = env.ensure_partition("large").await;
+    env.insert(0..50, large).await;
+    env.flush().await;
+    env.wait_for_segments("sorted", |row| row.is_sorted).await;
+    env.ctl(&format!("load start {NAME} --partition _default --wait")).await;
+    env.set_role_knobs("querynode", Knobs { taken_memory_percent: 95, ..Knobs::default() }).await;
+    for part in [" --partition large", ""] {
+        let error = run(&env, &format!("load start {NAME}{part} --wait --wait-timeout 60s")).await.error();
+        assert!(error["code"] == "failed" && error["message"].as_str().unwrap().contains("given up"), "{error}");
+    }
+    env.set_role_knobs("querynode", Knobs::default()).await;
+    env.ctl(&format!("load release {NAME}")).await;
+    assert_eq!(env.ctl(&format!("load start {NAME} --wait")).await["done"], "loaded");
+    env.check_rows("there is room").await;
+    env.finish().await;
+}
