@@ -15,8 +15,9 @@ use roost_state_machine::state::serving::SetBalance;
 use roost_state_machine::state::{GroupConfig, View};
 use tonic::{Request, Response, Status};
 
+use super::QueryCoord;
+use super::progress::LoadProgress;
 use super::serving::live_nodes;
-use super::{LoadProgress, QueryCoord};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 

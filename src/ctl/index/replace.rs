@@ -61,9 +61,10 @@ pub async fn run(ctx: &Context, args: ReplaceArgs) -> Result<(), CtlError> {
         // Ids outlast a change of either name.
         let collection = index.collection_id.to_string();
         let request = DescribeIndexRequest { db_name: index.database, collection, index: index.id.to_string() };
+        let is_successor = index.replaced_id != 0;
         let poll = async || {
             let rpc = call_data(ctx, request.clone(), async |mut data, req| data.describe_index(req).await);
-            to_poll(&subject, rpc.await?.index.unwrap_or_default())
+            to_poll(&subject, rpc.await?.index.unwrap_or_default(), is_successor)
         };
         index = wait::until(&subject, limit, poll).await?;
     }
@@ -81,15 +82,14 @@ pub async fn cancel(ctx: &Context, args: CancelArgs) -> Result<(), CtlError> {
         .print(&DoneReport { kind: "replacement", name: &args.field, done }.with_text(format!("{subject} {done}")))
 }
 
-fn to_poll(subject: &str, index: Index) -> Result<Poll<Index>, CtlError> {
-    if index.replaced_id == 0 {
-        return Ok(Poll::Done(index));
-    }
+/// If the field had the requested index already, no replacement has checked its builds.
+fn to_poll(subject: &str, index: Index, was_successor: bool) -> Result<Poll<Index>, CtlError> {
     if index.state == "failed" {
-        let reason = one_line(&index.reason);
-        return Err(CtlError::Failed(format!(
-            "{subject} has failed, so cancel it; the old one still serves: {reason}"
-        )));
+        let advice = if index.replaced_id == 0 { "" } else { ", so cancel it; the old one still serves" };
+        return Err(CtlError::Failed(format!("{subject} has failed{advice}: {}", one_line(&index.reason))));
+    }
+    if index.replaced_id == 0 && (was_successor || index.state == "finished") {
+        return Ok(Poll::Done(index));
     }
     Ok(Poll::Pending(progress(&index)))
 }
@@ -116,7 +116,8 @@ struct NewIndex {
 
 impl Report for NewIndex {
     fn table(&self) -> String {
-        let status = if self.index.replaced_id == 0 { "in use".to_owned() } else { progress(&self.index).to_string() };
+        let is_in_use = self.index.replaced_id == 0 && self.index.state != "failed";
+        let status = if is_in_use { "in use".to_owned() } else { progress(&self.index).to_string() };
         one_line(&format!("{} is {}: {status}", self.subject, self.index.r#type))
     }
 }
@@ -125,9 +126,9 @@ impl Report for NewIndex {
 mod tests {
     use super::*;
 
-    fn poll(state: &str, replaced_id: i64) -> String {
+    fn poll(state: &str, replaced_id: i64, was_successor: bool) -> String {
         let index = Index { state: state.into(), replaced_id, copies: 4, switched_copies: 1, ..Index::default() };
-        match to_poll("it", index) {
+        match to_poll("it", index, was_successor) {
             Ok(Poll::Done(_)) => "done".to_owned(),
             Ok(Poll::Pending(progress)) => progress.to_string(),
             Err(error) => error.to_string(),
@@ -136,8 +137,11 @@ mod tests {
 
     #[test]
     fn the_wait_ends_when_the_index_has_taken_over_or_failed() {
-        assert_eq!(poll("switching", 7), "switching, 25 %, 1 of 4 loaded copies");
-        assert_eq!(poll("building", 0), "done");
-        assert!(poll("failed", 7).starts_with("it has failed"));
+        assert_eq!(poll("switching", 7, true), "switching, 25 %, 1 of 4 loaded copies");
+        assert_eq!(poll("building", 0, true), "done");
+        assert_eq!([poll("building", 0, false), poll("finished", 0, false)], ["building, 0 of 0 segments", "done"]);
+        for replaced_id in [0, 7] {
+            assert!(poll("failed", replaced_id, true).starts_with("it has failed"));
+        }
     }
 }

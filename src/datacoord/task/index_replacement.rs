@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roost_cluster::call_error::CallError;
+use roost_state_machine::pb::store;
 use roost_state_machine::state::{AdvanceReplacement, ReplacementStep, View};
 
 use super::wait_for_change;
@@ -20,7 +21,7 @@ const SEGMENTS_PER_POLL: usize = 1024;
 /// How far the segments are known to have a successor. Each is checked once for each step and term.
 #[derive(Clone, Copy, Default)]
 struct Cursor {
-    /// The step waits for the segments below this id.
+    /// The step waits for the segments below this id, and for those into which their rows are merged.
     end_id: i64,
     vchannel: usize,
     after: i64,
@@ -67,9 +68,11 @@ fn due_step(
 ) -> io::Result<Option<ReplacementStep>> {
     let successor = view.indexes_with_successors(collection_id)?.into_iter().find(|index| index.id == index_id);
     let Some((successor, collection)) = successor.zip(view.collection_by_id(collection_id)?) else { return Ok(None) };
-    if successor.is_switching() {
-        // A release leaves nothing to switch.
-        return Ok((!view.is_on_query_nodes(collection_id)?).then_some(ReplacementStep::Built));
+    let has_failed = view.tasks().index_totals(collection_id, index_id)?.failed_segments > 0;
+    // A release leaves nothing to switch. Until then, or until a failed segment is gone, its segments may be replaced.
+    if has_failed || (successor.is_switching() && view.is_on_query_nodes(collection_id)?) {
+        *cursor = Cursor::default();
+        return Ok(None);
     }
     let (end_id, step) = match successor.succession_or_own().cut_id {
         0 => (index_id, ReplacementStep::Cut),
@@ -80,11 +83,16 @@ fn due_step(
     }
     for _ in 0..SEGMENTS_PER_POLL {
         let Some(vchannel) = collection.vchannels.get(cursor.vchannel) else { return Ok(Some(step)) };
-        match view.tasks().next_flushed(vchannel, cursor.after, index_id)?.filter(|(id, _)| *id < end_id) {
-            Some((_, true)) => break,
-            Some((id, false)) => cursor.after = id,
+        match view.tasks().next_flushed(vchannel, cursor.after, index_id)? {
+            Some((id, true)) if id < end_id || has_older_rows(view, id, &successor)? => break,
+            Some((id, _)) => cursor.after = id,
             None => *cursor = Cursor { end_id, vchannel: cursor.vchannel + 1, after: 0 },
         }
     }
     Ok(None)
+}
+
+/// A merge moves rows to a greater id. If that ended the wait for them, no build might ever have succeeded.
+fn has_older_rows(view: &View<'_>, segment_id: i64, successor: &store::Index) -> io::Result<bool> {
+    Ok(view.segments().get(segment_id)?.is_some_and(|segment| segment.begin_ts() < successor.created_ts))
 }

@@ -10,6 +10,7 @@ use roost_state_machine::pb::index::IndexFilePathInfo;
 use roost_state_machine::pb::store;
 
 use super::node_data::{LoadedIndex, LoadedParts};
+use super::target::TargetSegment;
 
 /// What a target knows of the replacements of its collection's indexes.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,14 @@ pub struct Replacements {
 pub struct IndexSwitch {
     pub old: i64,
     pub new: i64,
+}
+
+impl IndexSwitch {
+    /// Whether a copy has switched. Milvus 2.6 drops a scalar index before it loads the next one, which may then fail.
+    pub fn is_done(&self, parts: &LoadedParts, sealed: Option<&TargetSegment>) -> bool {
+        let needs_new = sealed.is_some_and(|sealed| sealed.indexes.contains(&self.new));
+        !parts.has_index(self.old) && (parts.has_index(self.new) || !needs_new)
+    }
 }
 
 /// The indexes of a vector field that have replaced each other.

@@ -194,6 +194,27 @@ async fn a_half_switched_collection_gets_its_old_index_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_old_index_stays_while_no_query_node_has_loaded_the_new_one() {
+    let mut env = TestEnv::with_old_index(NEW).await;
+    let count_nodes = async || items(&env.ctl("node list").await["nodes"]).len();
+    let others = count_nodes().await - QUERY.len();
+    env.set_role_power("querynode", Power::Crashed).await;
+    eventually("their sessions end", TIMEOUT, async || (count_nodes().await == others).then_some(())).await;
+    env.replace_index(TO_HNSW).await;
+    eventually("the switch waits", TIMEOUT, async || {
+        let list = env.ctl(&format!("index list --collection {NAME}")).await["indexes"].clone();
+        assert_eq!(list[0]["type"], "IVF_FLAT", "{list}");
+        (list[1]["copies"] == 6 && list[1]["reason"].is_string()).then_some(())
+    })
+    .await;
+    env.set_role_power("querynode", Power::Running).await;
+    assert_eq!(env.replace_index(&format!("{TO_HNSW} --wait")).await["name"], "vector");
+    env.check_rows("the nodes are back").await;
+    wait_for_indexes(&env, &["HNSW"]).await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_work_is_refused_and_a_released_collection_needs_no_query_node() {
     let mut env = TestEnv::with_old_index(OLD).await;
     assert!(env.refused_replacement("--type HNSW --param metric_type=IP").await.contains("keeps the metric type"));

@@ -1,4 +1,4 @@
-//! Commits how far the query nodes are with the replacement of an index, and ends it when no copy has the old one.
+//! Commits how far the query nodes are with the replacement of an index, and ends it when all copies have switched.
 
 use std::io;
 
@@ -24,16 +24,17 @@ impl ControlLoop<'_> {
         let view = self.leader.view()?;
         let indexes = view.indexes_with_successors(id)?;
         let wait_reason = plan.stuck_replacement.clone().or_else(|| self.tracker.persistent_error(id));
-        let wait_reason = wait_reason.unwrap_or_default();
+        let wait_reason = wait_reason.or_else(|| plan.stuck.clone()).unwrap_or_default();
         for switch in &target.replacements.switches {
             // The target may be older than the end of the replacement.
             if !indexes.iter().any(|index| index.id == switch.new && index.is_switching()) {
                 continue;
             }
-            let copies = dist.copies.len() as u64;
-            let switched_copies = dist.copies.iter().filter(|copy| !copy.parts.has_index(switch.old)).count() as u64;
+            let copies = (dist.copies.len() + plan.missing_copies) as u64;
+            let switched = dist.copies.iter().filter(|copy| switch.is_done(&copy.parts, target.segment(copy.segment)));
+            let switched_copies = switched.count() as u64;
             let current = store::IndexReplacement { copies, switched_copies, wait_reason: wait_reason.clone() };
-            let step = if switched_copies == copies {
+            let step = if switched_copies == copies && view.tasks().index_totals(id, switch.new)?.failed_segments == 0 {
                 ReplacementStep::Switched
             } else if is_news(&view.tasks().replacement(id, switch.new)?, &current) {
                 ReplacementStep::Switching { copies, switched_copies, wait_reason: current.wait_reason }

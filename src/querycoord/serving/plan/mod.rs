@@ -148,6 +148,8 @@ pub struct LoadPlan {
     pub stuck: Option<String>,
     /// Why a copy cannot get the index that replaces its own.
     pub stuck_replacement: Option<String>,
+    /// How many copies of the target's segments the replicas lack. Only counted while an index is being switched.
+    pub missing_copies: usize,
     /// For each replica, its delegators as (vchannel, node, serviceable).
     pub delegators: Vec<Vec<(String, i64, bool)>>,
     /// The oldest target version among `delegators`.
@@ -265,6 +267,7 @@ fn plan_current(input: &PlanInput<'_>) -> LoadPlan {
         recorded.target_version
     });
     for (shards, mut layout) in replicas {
+        planner.count_missing_copies(&shards, &layout);
         let is_replacing = planner.update_outdated_copies(&shards, &mut layout);
         if input.may_balance && planner.plan.settled && !is_replacing {
             let moves_channels = input.settings.auto_balance_channels && planner.colocate_with_wal(&shards);

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::super::action::{Action, LoadCause, MissingPart};
 use super::super::layout::{AssignReason, Assignment, ReplicaLayout};
 use super::super::node_data::{IdList, SegmentCopy};
+use super::super::replica_nodes::ReplicaNodes;
 use super::segments::routes;
 use super::{Planner, ReplicaShard};
 
@@ -43,6 +44,19 @@ impl Planner<'_> {
             }
         }
         !updates.is_empty()
+    }
+
+    /// A replica without nodes does not hold up a switch, unless no other one can show that the new index loads.
+    pub(super) fn count_missing_copies(&mut self, shards: &[ReplicaShard<'_>], layout: &ReplicaLayout) {
+        let input = self.input;
+        if input.target.replacements.switches.is_empty() {
+            return;
+        }
+        if shards.iter().any(|shard| shard.nodes.can_serve())
+            || !input.replica_nodes.iter().any(ReplicaNodes::can_serve)
+        {
+            self.plan.missing_copies += layout.assignments.iter().filter(|assigned| assigned.route.is_none()).count();
+        }
     }
 
     /// Counts each worker's outdated copies that are being reopened or moved, or wait for their release.

@@ -1,9 +1,9 @@
 //! Tests of how the planner updates copies whose vector index has been replaced.
 
 use super::super::action::Action;
-use super::super::node_data::LoadedIndex;
-use super::super::replacements::VectorSuccession;
-use super::super::target::QueryTarget;
+use super::super::node_data::{LoadedIndex, LoadedParts};
+use super::super::replacements::{IndexSwitch, VectorSuccession};
+use super::super::target::{QueryTarget, TargetSegment};
 use super::maintenance::{loaded, parts};
 use super::model::{SimEvent, World};
 
@@ -79,4 +79,15 @@ fn the_number_of_rounds_does_not_grow_with_the_segments() {
         world.patch_target = with_files;
         assert_eq!(plan(&mut world).len(), updates);
     }
+}
+
+#[test]
+fn a_copy_that_has_only_dropped_the_old_index_has_not_switched() {
+    let is_done = |loaded: &[i64], with_files: &[i64]| {
+        let indexes = loaded.iter().map(|id| LoadedIndex { id: *id, field: 102, has_files: true }).collect();
+        let sealed = TargetSegment { indexes: with_files.into(), ..TargetSegment::default() };
+        IndexSwitch { old: 7, new: 8 }.is_done(&LoadedParts { indexes, ..LoadedParts::default() }, Some(&sealed))
+    };
+    assert!(!is_done(&[7], &[8]) && !is_done(&[], &[8]) && !is_done(&[7], &[]));
+    assert!(is_done(&[8], &[8]) && is_done(&[], &[]));
 }

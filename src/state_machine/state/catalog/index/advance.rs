@@ -4,7 +4,9 @@
 //!    successor does not delay new rows.
 //! 2. After the *cut*, new segments are handed off only with both indexes. So the next steps end under steady writes.
 //! 3. The segments from before the cut are built, and query nodes get the successor.
-//! 4. No loaded copy has the old index. The successor takes its name.
+//! 4. Every replica has its segments, with the successor in place of the old index. The successor takes its name.
+//!
+//! While a segment's build of the successor has failed, it gets no further.
 
 use std::fmt;
 use std::io;
@@ -17,7 +19,7 @@ use super::rows::remove;
 use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::data::task::truncate_reason;
-use crate::state::engine::tables::{INDEX_REPLACEMENTS, INDEXES};
+use crate::state::engine::tables::{INDEX_REPLACEMENTS, INDEX_TOTALS, INDEXES};
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, View};
 
 /// Does nothing if the replacement has ended or is at another step, or if its collection is being dropped.
@@ -35,9 +37,9 @@ pub enum ReplacementStep {
     Cut,
     /// The segments from before the cut have it. This is the last step if no query node holds the collection.
     Built,
-    /// Some loaded copies still have the old index.
+    /// Some copies still have the old index, lack the new one, or are not loaded.
     Switching { copies: u64, switched_copies: u64, wait_reason: String },
-    /// None has.
+    /// All have switched.
     Switched,
 }
 
@@ -58,7 +60,11 @@ impl Apply for AdvanceReplacement {
         };
         let succession = successor.succession_or_own();
         let has_cut = succession.cut_id != 0;
+        let has_failed = INDEX_TOTALS.get_or_default(ctx.txn, &key)?.failed_segments > 0;
         match &self.step {
+            ReplacementStep::Cut | ReplacementStep::Built | ReplacementStep::Switched if has_failed => {
+                return Ok(Advanced { changed: false });
+            }
             ReplacementStep::Cut if !has_cut => {
                 successor.succession = Some(store::IndexSuccession { cut_id: id::alloc(ctx, 1)?, ..succession });
                 INDEXES.put(ctx.txn, &key, &successor);

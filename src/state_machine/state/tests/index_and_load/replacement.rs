@@ -3,7 +3,7 @@
 use super::*;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store;
-use crate::state::engine::tables::SEGMENT_INDEXES;
+use crate::state::engine::tables::{INDEX_TOTALS, SEGMENT_INDEXES};
 
 struct Replacement {
     world: World,
@@ -74,6 +74,20 @@ fn the_successor_is_hidden_until_it_takes_the_name() {
     assert_eq!(it.names(), [(it.new, "i".into())]);
     assert!(!it.advance(ReplacementStep::Switched));
     assert_eq!(created(it.world.run(replace(it.collection_id, "i", "DISKANN", "L2"))), (it.new, true));
+}
+
+#[test]
+fn a_successor_with_a_failed_build_does_not_take_over() {
+    let mut it = Replacement::begin();
+    assert!(it.advance(ReplacementStep::Cut));
+    for (failed_segments, takes_over) in [(1, false), (0, true)] {
+        let mut txn = roost_machine::kv::Txn::new(&it.world.tables);
+        let totals = store::IndexTotals { failed_segments, ..Default::default() };
+        INDEX_TOTALS.put(&mut txn, &(it.collection_id, it.new), &totals);
+        let rows = txn.into_rows();
+        it.world.tables.commit(rows);
+        assert_eq!(it.advance(ReplacementStep::Built), takes_over);
+    }
 }
 
 #[test]
