@@ -6,6 +6,7 @@ use roost_cluster::leader::Leader;
 use roost_config::LiveConfig;
 use roost_milvus::nodes::milvus_channel::MilvusCluster;
 
+use crate::admission::AdmittedJobs;
 use crate::data_nodes::DataNodes;
 use crate::task::manifests::ManifestWriter;
 
@@ -15,6 +16,7 @@ pub(crate) struct TermContext {
     pub(crate) cluster: MilvusCluster,
     pub(crate) config: LiveConfig,
     pub(crate) manifests: ManifestWriter,
+    pub(crate) admitted_jobs: AdmittedJobs,
     /// No compaction starts while a backup holds this lock.
     pub(crate) compaction_gate: Arc<tokio::sync::Mutex<()>>,
 }

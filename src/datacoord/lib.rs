@@ -6,6 +6,7 @@
 //! - `index`: index definitions and build progress; `backfill`: segments that lack the output of a function;
 //! - `task`: data node tasks; `data_nodes`: the nodes that run tasks and imports;
 //! - `compaction`: segment compaction; `import`: bulk imports; `gc`: deletion of unused files;
+//! - `admission`: holds imports, restores and undrops to the quotas and ceilings;
 //! - `loops`: the leader's background loops for all of these; `context`: the resources they share during a term;
 //! - `file_resources`: the files that analyzers read;
 //! - `restore`: prepares Milvus' WALs after a restore;
@@ -15,6 +16,7 @@
 //! - `usage`: counts for metrics and operators.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
+mod admission;
 mod backfill;
 mod collection_snapshot;
 mod compaction;

@@ -56,6 +56,7 @@ impl LeaderLoops {
         }
         let context = Arc::new(TermContext {
             manifests: Default::default(),
+            admitted_jobs: Default::default(),
             compaction_gate: self.compaction_gate.clone(),
             leader: leader.clone(),
             nodes: DataNodes::new(leader.raft().clone(), self.cluster.clone()),

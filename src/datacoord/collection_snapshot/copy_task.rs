@@ -14,9 +14,10 @@ use roost_state_machine::state::data::collection_snapshot::{
 use roost_state_machine::state::data::task::kind_rank;
 use tokio::sync::Semaphore;
 
-use super::attempts::{BACKOFF_MAX, BACKOFF_MIN};
+use super::attempts::{BACKOFF_MAX, BACKOFF_MIN, retry_or_fail};
 use super::leader_copy;
 use super::request::{CopySpec, SLOTS};
+use crate::admission;
 use crate::context::TermContext;
 use crate::data_nodes::node::{DataNode, NodeSession, TaskKey};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
@@ -29,6 +30,12 @@ const CONCURRENT_TASKS_MAX: usize = 64;
 const FAULTS_MAX: u32 = 3;
 
 pub(super) async fn run_job(ctx: &TermContext, job: i64, task_count: u64, slots: &Semaphore) {
+    let admit =
+        |_| async { admission::admit(ctx, job).await?.map_or(Ok(()), |reason| Err(CopyError::Permanent(reason))) };
+    // The check does not wait for the copies of other jobs.
+    if retry_or_fail(ctx, job, &Semaphore::new(1), admit).await.is_none() {
+        return;
+    }
     let run_task = |number| async move {
         if !leader_copy::run(ctx, job, number, slots).await {
             CopyTask { ctx, job, number }.execute().await;

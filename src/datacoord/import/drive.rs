@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use roost_cluster::call_error::CallError;
-use roost_milvus::quota::DISK_QUOTA_DENIAL;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, ImportStage};
 use roost_state_machine::state::data::import::{
@@ -18,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::task::TaskRunner;
 use super::{request, space};
+use crate::admission;
 use crate::context::TermContext;
 use crate::data_nodes::node::NodeSession;
 
@@ -68,13 +68,7 @@ impl JobDriver {
             // The job is waiting for its WAL messages to be acknowledged, or for the user's commit.
             ImportStage::Announced | ImportStage::Uncommitted => self.wait().await,
             ImportStage::Committing => self.changed.notified().await,
-            ImportStage::Writing if space::exceeds_quota(&self.ctx, &row)? => {
-                let reason = DISK_QUOTA_DENIAL.reason().to_owned();
-                self.ctx.leader.propose(FailImport { job: self.id, reason }).await?;
-            }
-            ImportStage::Writing if space::exceeds_memory_ceiling(&self.ctx, &row)? => {
-                let reason =
-                    "its rows would exceed the memory ceiling of the database: release a collection".to_owned();
+            ImportStage::Writing if let Some(reason) = admission::admit(&self.ctx, self.id).await? => {
                 self.ctx.leader.propose(FailImport { job: self.id, reason }).await?;
             }
             ImportStage::Scanning | ImportStage::Writing => {

@@ -2,7 +2,7 @@
 //! executes them.
 //!
 //! - `calls`: proxy and client RPCs; `options`: request options; `progress`: progress reports;
-//! - `space`: segment size and disk quotas; `retries`: idempotency keys; `sources`: who may import which files;
+//! - `space`: segment size; `retries`: idempotency keys; `sources`: who may import which files;
 //! - `commit`: two-phase import RPCs; `deletes`: keeps L0 and two-phase imports apart;
 //! - `backup`: lists the segments of a backup; `allowed_dirs`: where a local backup may be located;
 //! - `jobs`: the leader task; `drive`: drives one job; `task`: runs one task of a job on data nodes;
@@ -28,5 +28,6 @@ mod tests;
 
 pub(crate) use allowed_dirs::is_allowed_path;
 pub(super) use jobs::run;
+pub(crate) use options::skips_disk_quota;
 pub(crate) use progress::failure_reason;
 pub(crate) use sources::refuse_own_files;

@@ -70,8 +70,8 @@ pub(super) fn timeout_ms(options: &[KeyValuePair]) -> Result<u64, Rejection> {
     }
 }
 
-/// Whether the import may exceed the disk quotas. Only backup restores may.
-pub(super) fn skips_disk_quota(options: &[KeyValuePair]) -> bool {
+/// Whether the import may exceed the settings' disk quotas. Only backup restores may.
+pub(crate) fn skips_disk_quota(options: &[KeyValuePair]) -> bool {
     is_true(options, SKIP_DISK_QUOTA) && (is_true(options, BACKUP) || is_true(options, L0_IMPORT))
 }
 

@@ -28,7 +28,7 @@ use roost_state_machine::state::undrop::{UndropCollection, UndropView};
 use roost_state_machine::state::{DdlLimits, View, closing, physical_ms};
 pub(crate) use task::DroppedCollectionTask;
 
-use crate::DataCoord;
+use crate::{DataCoord, admission};
 
 /// Number of collections scanned per list page.
 const PAGE_SIZE: usize = 1000;
@@ -180,6 +180,8 @@ impl DataCoord {
         if !message.allow_incomplete {
             check_complete(self.metastore.local_view()?.as_ref(), row.id)?;
         }
+        let id = row.id;
+        self.read_blocking(move |read| admission::check_undrop(read, id)).await?;
         let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
         self.sync_file_resources_for(call, &definition.unwrap_or_default()).await?;
         Ok(UndropCollection {

@@ -10,6 +10,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::access::{DatabaseLimits, Limit, ListCeilingsResponse, SetCeilingsRequest};
 use roost_state_machine::pb::internal::RateType;
 use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::database::disk::database_bytes;
 use roost_state_machine::state::catalog::name;
 use roost_state_machine::state::serving::load::memory;
 use roost_state_machine::state::{Ceiling, DdlLimits, SetCeilings, View, max_collections};
@@ -99,7 +100,7 @@ pub fn limit(view: &View<'_>, config: &Config, row: &store::Database, ceiling: C
         Ceiling::Disk => {
             let bytes = disk::database_quota(&quota.protections, row);
             let holds = quota.enabled && quota.protections.disk.enabled && bytes.is_finite();
-            (holds.then_some(bytes), Some(u64::try_from(disk::database_bytes(view, row.id)?).unwrap_or(u64::MAX)))
+            (holds.then_some(bytes), Some(database_bytes(view.as_ref(), row.id)?))
         }
         Ceiling::Memory => {
             (row.ceiling(ceiling).map(|bytes| bytes as f64), Some(memory::database_bytes(view.as_ref(), row.id)?))

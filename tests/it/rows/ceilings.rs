@@ -1,8 +1,12 @@
-//! Tests of the ceilings that concern a loaded collection: its resource groups and its memory.
+//! Tests of the ceilings that concern a collection with rows: resource groups, memory and disk.
 
+use roost::pb::sim::Power;
 use serde_json::json;
 
-use super::life::TestEnv;
+use super::life::{NAME, TestEnv};
+use super::operator::items;
+use super::storage_v3::{self, V2};
+use crate::support::soon;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_database_moves_to_its_own_group_and_imports_only_what_fits() {
@@ -23,5 +27,39 @@ async fn a_database_moves_to_its_own_group_and_imports_only_what_fits() {
     env.wait_for_job(&job, "failed").await;
     let reason = env.ctl(&format!("import-job show {job}")).await["reason"].to_string();
     assert!(reason.contains("memory ceiling"), "{reason}");
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restores_and_undrops_stay_below_the_disk_ceiling() {
+    let mut env = storage_v3::start(V2).await;
+    storage_v3::fill(&mut env, V2).await;
+    env.ctl(&format!("collection-snapshot create {NAME} s")).await;
+    let limits = env.ctl("ceiling list default").await["databases"][0]["limits"].clone();
+    let used = items(&limits).iter().find(|limit| limit["name"] == "disk").unwrap()["used"].as_u64().unwrap();
+    env.ctl(&format!("ceiling set default --disk {}", used * 5 / 2)).await;
+
+    // Both restores are checked before either has written anything.
+    env.set_role_power("datanode", Power::Stopped).await;
+    let wait_for_jobs = async |states: &[&str]| {
+        soon("the restores advance", async || {
+            let jobs = env.ctl("collection-snapshot jobs").await["jobs"].clone();
+            items(&jobs).iter().map(|job| job["state"].as_str().unwrap()).eq(states.iter().copied()).then_some(jobs)
+        })
+        .await
+    };
+    env.ctl(&format!("collection-snapshot restore {NAME} s --as first")).await;
+    wait_for_jobs(&["copying"]).await;
+    env.ctl(&format!("collection-snapshot restore {NAME} s --as second")).await;
+    let jobs = wait_for_jobs(&["copying", "failed"]).await;
+    assert!(jobs[1]["reason"].as_str().unwrap().contains("disk ceiling"), "{jobs}");
+    env.set_role_power("datanode", Power::Running).await;
+    wait_for_jobs(&["completed", "failed"]).await;
+
+    env.ctl("collection drop first").await;
+    env.ctl(&format!("ceiling set default --disk {}", used * 3 / 2)).await;
+    env.cluster.ctl(&["-y", "collection", "undrop", "first"]).await.fails_with(1, "disk ceiling");
+    env.ctl("ceiling unset default disk").await;
+    env.ctl("collection undrop first").await;
     env.finish().await;
 }

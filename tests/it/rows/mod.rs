@@ -17,7 +17,7 @@
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
 //! - `replace_index`: an index is replaced under searches;
 //! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for;
-//! - `ceilings`: the groups and the memory of a database.
+//! - `ceilings`: the groups, memory and disk of a database.
 
 mod announced;
 mod backfill;

@@ -99,6 +99,7 @@ impl Fixture {
         let ctx = Arc::new(TermContext {
             compaction_gate: Arc::default(),
             manifests: Default::default(),
+            admitted_jobs: Default::default(),
             leader: Leader::new(self.proposer.clone(), term),
             nodes: DataNodes::new(self.raft.clone(), "by-dev".into()),
             cluster: "by-dev".into(),

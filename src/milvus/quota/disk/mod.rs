@@ -22,6 +22,7 @@ pub use usage::DiskQuotaUsage;
 
 use roost_config::{QuotaConfig, WriteProtections};
 use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::database::disk::database_bytes;
 use roost_state_machine::state::engine::tables::SEGMENT_TOTALS;
 use roost_state_machine::state::{Ceiling, View};
 
@@ -70,15 +71,6 @@ fn partition_quota(protections: &WriteProtections, properties: &[store::Property
     lowered(protections.disk.partition.bytes(), properties, PARTITION_QUOTA_KEY)
 }
 
-/// Returns the size of the files of a database's collections.
-pub(super) fn database_bytes(view: &View<'_>, database_id: i64) -> io::Result<i128> {
-    let mut bytes = 0;
-    for id in view.collection_ids(database_id, None, usize::MAX)? {
-        bytes += total_bytes(&SEGMENT_TOTALS.rows(view.as_ref(), &id, None, usize::MAX)?);
-    }
-    Ok(bytes)
-}
-
 /// A scope without files is never full, not even with a quota of 0.
 fn is_full(bytes: i128, quota: f64) -> bool {
     bytes > 0 && bytes as f64 >= quota
@@ -125,13 +117,25 @@ pub fn remaining_disk_quota(
 
     let database = view.database_by_id(collection.database_id)?.unwrap_or_default();
     let cluster_quota = protections.disk.cluster.bytes();
-    let database_quota = database_quota(protections, &database);
-    if database_quota.is_finite() {
-        min_free = min_free.min(free(database_quota, database_bytes(&view, database.id)?));
+    if let Some(bytes) = remaining_database_quota(read, quota, &database)? {
+        min_free = min_free.min(bytes as f64);
     }
     if cluster_quota.is_finite() {
         let all = view.segments().all_totals()?;
         min_free = min_free.min(free(cluster_quota, total_bytes(all.iter().map(|(_, row)| row))));
     }
     Ok(min_free.is_finite().then_some(min_free as u64))
+}
+
+/// Like [`remaining_disk_quota`], for the quota of the database alone.
+pub fn remaining_database_quota(
+    read: &dyn Read,
+    quota: &QuotaConfig,
+    row: &store::Database,
+) -> io::Result<Option<u64>> {
+    let bytes = database_quota(&quota.protections, row);
+    if !quota.enabled || !quota.protections.disk.enabled || !bytes.is_finite() {
+        return Ok(None);
+    }
+    Ok(Some((bytes as u64).saturating_sub(database_bytes(read, row.id)?)))
 }

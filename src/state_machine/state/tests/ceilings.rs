@@ -88,6 +88,22 @@ fn a_property_lowers_the_number_of_collections_but_never_raises_it() {
 }
 
 #[test]
+fn a_collection_moves_only_to_a_database_with_room_for_its_files() {
+    let mut world = world();
+    let id = indexed(&mut world, "", "c");
+    let collection = world.view().collection_by_id(id).unwrap().unwrap();
+    let (segment, files) = segments::flushed(9000, &collection, 10);
+    let mut txn = Txn::new(&world.tables);
+    segments::write(&mut txn, &store::Segment { disk_bytes: 100, ..segment }, &files);
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+    world.run(set("shop", Ceiling::Disk, Some(99)));
+    assert_eq!(world.run_rejected(move_to_shop("c")).code(), QUOTA_EXCEEDED);
+    world.run(set("shop", Ceiling::Disk, Some(100)));
+    assert!(matches!(world.run(move_to_shop("c")), Reply::CollectionAltered { .. }));
+}
+
+#[test]
 fn no_other_database_gets_into_a_reserved_group() {
     let mut world = world();
     let id = indexed(&mut world, "", "c");

@@ -81,6 +81,10 @@ impl Apply for RenameCollection {
                 let detail = "fail to rename db name, must drop all aliases of this collection before rename";
                 return Err(Rejection::invalid(detail).into());
             }
+            let bytes = database::disk::collection_bytes(ctx.txn, row.id)?;
+            if let Some(error) = database::disk::find_excess(ctx.txn, &to, bytes)? {
+                return Err(error.into());
+            }
             database::add_collection(ctx, &to, &self.limits)?;
             database::remove_collection(ctx.txn, from.id)?;
             load::on_moving(ctx, row.id, &to)?;

@@ -4,6 +4,7 @@
 mod alter;
 mod ceiling;
 mod create;
+pub mod disk;
 mod drop;
 mod set_ceilings;
 mod usage;
