@@ -24,6 +24,7 @@ use roost_state_machine::limits::COLLECTIONS_PER_FLUSH;
 use roost_state_machine::pb::internal::RateType;
 use roost_state_machine::pb::milvus::FlushRequest;
 use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker::PatchChange;
 
 use super::bucket::{BucketKey, TokenBuckets, TokenRequest};
 use super::deny;
@@ -51,6 +52,9 @@ impl RateLimitedMethod {
 pub struct SearchCeiling {
     database_id: i64,
     per_second: f64,
+    /// Whether the proxies count hybrid searches, and the searches that leave out `nq`.
+    pub counts_hybrid: bool,
+    pub counts_undeclared: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -127,13 +131,16 @@ impl RateLimiter {
         self.admit(method, &request.encode_to_vec(), &HeaderMap::new())
     }
 
-    /// Returns `None` if the database has no ceiling for searches, or if the proxies count them all, as those of Milvus
-    /// 3.0 do.
+    /// Returns `None` if the database has no ceiling for searches.
     pub fn search_ceiling(&self, database: &str) -> Option<SearchCeiling> {
         let view = self.raft.view().ok().filter(|_| self.is_enabled())?;
         let row = view.database(database).ok()??;
-        let ceiling = SearchCeiling { database_id: row.id, per_second: rate_ceiling(&row, RateType::DqlSearch)? };
-        (!view.access().is_milvus3().ok()?).then_some(ceiling)
+        Some(SearchCeiling {
+            database_id: row.id,
+            per_second: rate_ceiling(&row, RateType::DqlSearch)?,
+            counts_hybrid: view.access().is_milvus3().unwrap_or(false),
+            counts_undeclared: PatchChange::CountsUndeclaredVectors.is_in_all_nodes(view.as_ref()).unwrap_or(false),
+        })
     }
 
     /// Counts a search against this node's share of the ceiling.

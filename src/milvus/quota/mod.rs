@@ -29,5 +29,5 @@ pub mod tree;
 pub use deny::{DISK_QUOTA_DENIAL, Denial, DeniedOps, MEMORY_CEILING_DENIAL, cluster_denials};
 pub use disk::{remaining_database_quota, remaining_disk_quota};
 pub use ignored::IgnoredQuotaWarner;
-pub use limiter::{RateLimitedMethod, RateLimiter};
+pub use limiter::{RateLimitedMethod, RateLimiter, SearchCeiling};
 pub use limits::RateScope;

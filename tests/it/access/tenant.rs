@@ -38,6 +38,10 @@ pub async fn count(address: &str, token: &str) -> Result<Status, tonic::Code> {
 
 impl Tenant {
     pub async fn start(size: u64) -> Tenant {
+        Tenant::with_milvus(size, "2.6.20").await
+    }
+
+    pub async fn with_milvus(size: u64, version: &str) -> Tenant {
         let store = tempfile::tempdir().unwrap();
         let root = store.path().display().to_string();
         let mut settings = auth_settings();
@@ -47,7 +51,7 @@ impl Tenant {
         settings.push(("ROOST_BACKUP_EXTERNAL", "true".into()));
         let mut cluster = Cluster::prepare(size, settings);
         let nodes = "--nodes=1 --query-nodes=1 --data-nodes=1 --proxies=1 --register=etcd --ttl=300 --authorization";
-        let flags = format!("{nodes} --store={root} --store-root={root}");
+        let flags = format!("{nodes} --store={root} --store-root={root} --milvus-version={version}");
         let secret = format!("--secret={SECRET}");
         let sim = cluster.start_sim(9, &Vec::from_iter(flags.split(' ').chain([secret.as_str()])));
         let find = async || Some(sim.nodes().await.ok()?.into_iter().find(|node| node.role == "proxy")?.address);

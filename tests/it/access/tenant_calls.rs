@@ -1,5 +1,6 @@
 //! Tests of one tenant's calls: its ceilings hold, its limits are its own problem, and its calls count for it.
 
+use prost::Message;
 use roost::pb::common::KeyValuePair;
 use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
 use roost::pb::milvus::{AlterCollectionRequest, CreatePartitionRequest, FlushRequest, LoadCollectionRequest};
@@ -7,7 +8,7 @@ use roost::pb::schema::field_data::Field;
 use roost::pb::schema::{DataType, FieldData, FloatArray, LongArray, ScalarField, VectorField};
 use roost::pb::schema::{scalar_field, vector_field};
 use roost_sim::rows::milvus_service_client::MilvusServiceClient as RowsClient;
-use roost_sim::rows::{HybridSearchRequest, WriteRequest};
+use roost_sim::rows::{HybridSearchRequest, PlaceholderGroup, PlaceholderValue, SearchRequest, WriteRequest};
 use tonic::transport::Channel;
 
 use super::tenant::{FIRST, Tenant, count, in_shop};
@@ -110,6 +111,22 @@ async fn no_property_raises_a_rate_or_takes_a_reserved_group() {
         QUOTA_EXCEEDED
     );
     assert_eq!(tenant.ctl("ceiling list").await.json()["databases"].as_array().unwrap().len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_search_counts_with_its_vectors_whatever_number_it_states() {
+    for nq in [0, 1] {
+        let tenant = Tenant::with_milvus(1, "3.0.0").await;
+        tenant.ctl("ceiling set shop --search 10").await.ok();
+        let placeholders = vec![PlaceholderValue { values: vec![vec![0; 32]; 1000], ..Default::default() }];
+        let placeholder_group = PlaceholderGroup { placeholders }.encode_to_vec();
+        let search = SearchRequest { collection_name: "docs".into(), placeholder_group, nq, ..Default::default() };
+        for is_limited in [false, true] {
+            let response = RowsClient::new(channel(&tenant.address(1))).search(in_shop(FIRST, search.clone())).await;
+            let status = response.unwrap().into_inner().status.unwrap_or_default();
+            assert_eq!(status.code == RATE_LIMITED, is_limited, "{status:?}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -41,6 +41,7 @@ mod rest_names;
 mod revocation;
 mod roles;
 mod s2;
+mod search_vectors;
 mod state;
 #[cfg(test)]
 mod tests;

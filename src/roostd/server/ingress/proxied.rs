@@ -13,6 +13,7 @@ use super::checks::AuthContext;
 use super::methods::MethodInfo;
 use super::state::Ingress;
 use super::unary::reject_body;
+use super::uncounted_searches::is_search;
 use crate::budget::MemoryAccount;
 use crate::budget::body::{BodyError, BufferedBody, read_body_up_to, read_prefix};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, ProxyProtocol, declared_length};
@@ -35,9 +36,9 @@ pub(super) async fn serve(
 ) -> Response<Body> {
     let (mut parts, body) = request.into_parts();
     let account = MemoryAccount::for_request(&parts.extensions);
-    // Authorization needs the whole request. If it is disabled, a large request is streamed.
+    // Authorization and the ceiling for searches need the whole request. Any other large one is streamed.
     let reading = async {
-        if auth.needs_authorization() {
+        if auth.needs_authorization() || is_search(parts.uri.path()) {
             read_body_up_to(REQUEST_BYTES_MAX, body, account).await.map(|buffered| (buffered, None))
         } else {
             read_prefix(is_large, body, account).await

@@ -21,6 +21,7 @@ use super::proxied::{REPLAY_BYTES_MAX, REQUEST_BYTES_MAX, read_with_timeout};
 use super::reply_status::empty_response;
 use super::rest_checks::{self, RestCheck};
 use super::state::Ingress;
+use super::uncounted_searches::is_rest_search;
 use crate::budget::body::{BodyError, over_budget, read_body_up_to, read_prefix};
 use crate::budget::{CallerGroup, MemoryAccount};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, ProxyProtocol};
@@ -178,11 +179,11 @@ async fn forward(
     let idempotent = is_idempotent(&request);
     let (parts, body) = request.into_parts();
     let account = MemoryAccount::for_request(&parts.extensions);
-    let (buffered, tail) =
-        match read_with_timeout(read_prefix(|read| read.len() > REPLAY_BYTES_MAX, body, account)).await {
-            Ok(read) => read,
-            Err(error) => return reject_body(error),
-        };
+    let limit = if record.is_some() && is_rest_search(parts.uri.path()) { REQUEST_BYTES_MAX } else { REPLAY_BYTES_MAX };
+    let (buffered, tail) = match read_with_timeout(read_prefix(|read| read.len() > limit, body, account)).await {
+        Ok(read) => read,
+        Err(error) => return reject_body(error),
+    };
     let path = parts.uri.path();
     let prefix = buffered.bytes.clone();
     if let Some(record) = record.flatten()
@@ -191,7 +192,9 @@ async fn forward(
         let declared = parts.headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
         ingress.record_database(record, &database, declared.unwrap_or(prefix.len() as u64));
         if let Err(rejection) = ingress.admit_rest_search(path, &database, prefix.clone()).await {
-            return error_response(StatusCode::OK, RATE_LIMITED, &rejection.reason());
+            let is_invalid = matches!(rejection, Rejection::ParameterInvalid { .. });
+            let code = if is_invalid { INCORRECT_FORMAT } else { RATE_LIMITED };
+            return error_response(StatusCode::OK, code, &rejection.reason());
         }
     }
     let audited = call.filter(|_| parts.method == Method::POST && audit::is_rest_audited(path));

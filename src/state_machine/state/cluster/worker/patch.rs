@@ -21,6 +21,8 @@ pub enum PatchChange {
     HyphensInResourceGroups,
     /// The field names `like`, `and`, `or`, `not` and `in` are reserved regardless of letter case.
     OperatorsInAnyCase,
+    /// A proxy's limiter counts the vectors of a search that leaves out `nq`, as those of REST v2 do.
+    CountsUndeclaredVectors,
 }
 
 impl PatchChange {
@@ -32,6 +34,7 @@ impl PatchChange {
             PatchChange::ImportBinlogPrivilege => &[[2, 6, 23], [3, 0, 3]],
             PatchChange::SingleLocalRoot => &[[2, 6, 0], [3, 0, 2]],
             PatchChange::HyphensInResourceGroups | PatchChange::OperatorsInAnyCase => &[[3, 0, 5]],
+            PatchChange::CountsUndeclaredVectors => &[[2, 6, 28], [3, 0, 8]],
         }
     }
 
@@ -44,6 +47,12 @@ impl PatchChange {
     /// Whether any node of a supported version has the change. Client-facing rules switch as soon as one does.
     pub fn is_in_any_node(self, read: &dyn Read) -> io::Result<bool> {
         Ok(all(read)?.iter().any(|worker| !worker.refused && self.is_in(&worker.version)))
+    }
+
+    /// False without any node.
+    pub fn is_in_all_nodes(self, read: &dyn Read) -> io::Result<bool> {
+        let workers = all(read)?;
+        Ok(!workers.is_empty() && workers.iter().all(|worker| self.is_in(&worker.version)))
     }
 }
 
