@@ -21,7 +21,7 @@ const OVERLAP_MAX: Duration = Duration::from_hours(30 * 24);
 /// check that ends after the last step puts the old password back into the proxy's cache.
 const IN_FLIGHT_TIME: Duration = Duration::from_secs(3);
 
-fn has_run_out(previous: &store::PreviousPassword) -> bool {
+pub(super) fn has_run_out(previous: &store::PreviousPassword) -> bool {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() >= Duration::from_millis(previous.until_ms)
 }
 

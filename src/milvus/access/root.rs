@@ -6,7 +6,9 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::{PUBLISHED_ROOT_PASSWORD, SecurityConfig};
-use roost_state_machine::state::access::{ANY, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT, UpdateUser};
+use roost_state_machine::state::access::{
+    ANY, CreateRoot, EndOverlap, Grant, GrantKey, ObjectType, PUBLIC, ROOT, UpdateUser,
+};
 use tokio::sync::OnceCell;
 
 use super::{Credential, PasswordHasher};
@@ -75,6 +77,19 @@ impl RootUserTask {
         tracing::warn!("the password of root was replaced: {PUBLISHED_PASSWORD_REFUSED}");
         Ok(())
     }
+
+    /// Proxies accept a previous password too, under the name of its stand-in. `checked` is as above.
+    async fn end_published_overlap(&self, leader: &Leader, checked: &mut Option<String>) -> Result<(), CallError> {
+        let hash = leader.view()?.access().previous_password(ROOT)?.map(|previous| previous.password_hash);
+        let Some(hash) = hash.filter(|hash| Some(hash) != checked.as_ref()) else { return Ok(()) };
+        if !is_published(&self.hasher, &hash).await? {
+            *checked = Some(hash);
+            return Ok(());
+        }
+        leader.propose(EndOverlap { user: ROOT.to_owned(), only_if_due: false }).await?;
+        tracing::warn!("the previous password of root was ended: {PUBLISHED_PASSWORD_REFUSED}");
+        Ok(())
+    }
 }
 
 pub(super) fn has_published_password(credential: &Credential) -> bool {
@@ -101,8 +116,10 @@ impl LeaderTask for RootUserTask {
             return std::future::pending().await;
         }
         let mut checked = None;
+        let mut checked_previous = None;
         loop {
-            if let Err(error) = self.replace_published(leader, &mut checked).await {
+            let replaced = self.replace_published(leader, &mut checked).await;
+            if let Err(error) = replaced.and(self.end_published_overlap(leader, &mut checked_previous).await) {
                 tracing::debug!(term = leader.term(), %error, "cannot check the password of root; retrying");
             }
             tokio::time::sleep(CHECK_INTERVAL).await;

@@ -14,6 +14,7 @@ use roost_state_machine::pb::rootcoord::{GetCredentialRequest, GetCredentialResp
 use roost_state_machine::pb::{common, store};
 use roost_state_machine::state::access::{AccessView, CreateUser, DropUser, ROOT, STAND_IN_SUFFIX, UpdateUser};
 
+use super::overlap::has_run_out;
 use super::{ErrorContext, RbacManager, names, password, root, with_legacy_code};
 
 impl RbacManager {
@@ -178,7 +179,13 @@ impl RbacManager {
         let view = self.metastore.view(&request.call).await?;
         let missing = || Rejection::invalid("user not found");
         let password = match username.strip_suffix(STAND_IN_SUFFIX) {
-            Some(user) => view.access().previous_password(user)?.ok_or_else(missing)?.password_hash,
+            Some(user) => {
+                view.access()
+                    .previous_password(user)?
+                    .filter(|row| !has_run_out(row))
+                    .ok_or_else(missing)?
+                    .password_hash
+            }
             None => view.access().user(&username)?.ok_or_else(missing)?.password_hash,
         };
         Ok(GetCredentialResponse { status: Some(common::Status::default()), username, password })

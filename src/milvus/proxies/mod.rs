@@ -1,6 +1,7 @@
 //! Milvus' proxies: the leader invalidates their caches after changes and sends them their rates.
 //!
 //! - `invalidation`, `changes`: pending invalidations, and the state machine events that cause them
+//! - `repeats`: invalidations that are sent again later
 //! - `dropped_names`: dropped databases and users that a new leader must still invalidate
 //! - `connection`, `task`: the connection to each proxy, and the leader task that feeds them
 //! - `policy`: updates of a proxy's grants; `eviction`: ends a proxy that misses the removal of a right
@@ -20,6 +21,7 @@ pub mod gc_ticket;
 mod invalidation;
 mod policy;
 mod registry;
+mod repeats;
 pub mod report;
 mod task;
 #[cfg(test)]

@@ -19,6 +19,7 @@ use super::connection::{ProxyConnection, ProxyContext};
 use super::eviction::is_removal;
 use super::invalidation::{Invalidation, Urgency};
 use super::registry::ProxyRegistry;
+use super::repeats::RepeatedInvalidations;
 use crate::access::SupportedPrivileges;
 use crate::nodes::proxy::{ProxySession, SessionPrefix};
 use crate::quota::load::NodeLoads;
@@ -87,6 +88,7 @@ impl LeaderTask for ProxyTask {
                     // The caller may have stopped waiting.
                     let _ = reply.send(state.connections.values().map(|(conn, _)| conn.barrier()).collect());
                 }
+                items = state.repeats.next() => state.invalidate(&items, Urgency::Routine),
                 // An evicted proxy's task ends by itself.
                 Some(_) = state.tasks.join_next() => state.sessions_changed = true,
                 _ = ticker.tick(), if has_proxies => state.update_rates().await,
@@ -110,6 +112,7 @@ struct LeaderState<'t> {
     leader: &'t Leader,
     connections: BTreeMap<i64, (Arc<ProxyConnection>, AbortHandle)>,
     tasks: JoinSet<()>,
+    repeats: RepeatedInvalidations,
     /// Whether the registered sessions may differ from the connections.
     sessions_changed: bool,
     /// Whether the proxies that the previous leader served are still to be connected.
@@ -130,6 +133,7 @@ impl<'t> LeaderState<'t> {
             leader,
             connections,
             tasks,
+            repeats: RepeatedInvalidations::default(),
             sessions_changed: true,
             is_new_term: true,
             catalog: None,
@@ -199,7 +203,10 @@ impl<'t> LeaderState<'t> {
         let urgency = if events.iter().any(is_removal) { Urgency::Removal } else { Urgency::Routine };
         match self.collect_invalidations(events) {
             Ok(items) if items.is_empty() => {}
-            Ok(items) => self.invalidate(&items, urgency),
+            Ok(items) => {
+                self.repeats.schedule(&items);
+                self.invalidate(&items, urgency);
+            }
             Err(error) => {
                 tracing::error!(%error, "cannot read a change");
                 self.invalidate(&[Invalidation::Everything], urgency);

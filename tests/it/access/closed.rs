@@ -63,6 +63,22 @@ async fn the_published_password_of_root_works_only_on_loopback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_published_password_of_root_has_no_overlap_beyond_loopback() {
+    let mut cluster = start(1, auth_settings()).await;
+    let file = cluster.home().join("new");
+    std::fs::write(&file, ROOT_PASSWORD).unwrap();
+    ctl(&cluster, &["user", "password", "root", "--password-file", file.to_str().unwrap(), "--overlap", "1h"])
+        .await
+        .ok();
+    assert!(can_log_in(&cluster, "root:Milvus").await);
+    expose(&mut cluster);
+    cluster.restart(1);
+    wait_ready(&cluster).await;
+    let has_ended = async || (!ctl(&cluster, &["user", "overlaps"]).await.ok().stdout.contains("root")).then_some(());
+    soon("proxies lose it too", has_ended).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn with_admin_auth_the_management_routes_take_the_password_of_root_and_no_address() {
     let settings = vec![
         ("ROOST_SECURITY_ADMIN_AUTH_ENABLED", "true".to_owned()),

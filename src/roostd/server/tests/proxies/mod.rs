@@ -257,6 +257,18 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_password_is_invalidated_again_after_the_checks_that_were_running() {
+    let nodes = without_quotas().await;
+    let (recorder, address) = start_proxy().await;
+    register(&nodes[1], 11, &address).await;
+    recorder.wait_for("user root").await;
+    let user =
+        CreateCredentialRequest { username: "ann".into(), password: "cGFzc3dvcmQ=".into(), ..Default::default() };
+    assert_ok(nodes[0].milvus().await.create_credential(user)).await;
+    wait_until("it is repeated", || recorder.count("user ann") > 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_may_take_long_to_read_all_grants() {
     let nodes = without_quotas().await;
     let (recorder, address) = start_proxy().await;
