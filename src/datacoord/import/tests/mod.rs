@@ -53,6 +53,11 @@ struct Fixture {
 
 /// Returns a node that leads term 1, with a collection of two shards.
 async fn fixture() -> Fixture {
+    fixture_with(&[]).await
+}
+
+/// Also creates these collections, before streaming is on, so that their creation leaves no broadcast.
+async fn fixture_with(others: &[&str]) -> Fixture {
     let raft = SoloRaftNode::new();
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
     let proposer = Proposer::new(raft.clone(), clock.clone());
@@ -78,6 +83,9 @@ async fn fixture() -> Fixture {
         let view = raft.view().unwrap();
         fixture.collection = view.collection_by_id(collection_id).unwrap().unwrap();
         fixture.partition = view.partitions(collection_id).unwrap()[0].id;
+    }
+    for name in others {
+        fixture.run(CreateCollection { shards: 2, ..create_collection("", name) }.into()).await;
     }
     raft.write(|txn| {
         enable_streaming(txn);

@@ -42,7 +42,7 @@ async fn two_jobs_do_not_get_the_same_disk_space() {
 #[tokio::test]
 async fn imports_into_two_collections_share_the_ceiling_of_their_database() {
     for skips_quota in [false, true] {
-        let mut solo = fixture().await;
+        let mut solo = fixture_with(&["other"]).await;
         let amounts = vec![(Ceiling::Disk, Some(((FILES + 1) * BYTES).unsigned_abs()))];
         solo.run(SetCeilings { database: "default".into(), amounts, resource_groups: None }.into()).await;
         let leading = solo.spawn_leader(1);
@@ -51,12 +51,9 @@ async fn imports_into_two_collections_share_the_ceiling_of_their_database() {
         let first = solo.submit_and_announce().await;
         solo.wait_until("the first job writes", |_| node.count("Import") == 1).await;
 
-        let create = CreateCollection { shards: 2, ..create_collection("", "other") };
-        let Reply::CollectionCreated { collection_id, .. } = solo.run(create.into()).await else {
-            panic!("not created")
-        };
-        solo.collection = solo.raft.view().unwrap().collection_by_id(collection_id).unwrap().unwrap();
-        let partition = solo.raft.view().unwrap().partitions(collection_id).unwrap()[0].id;
+        let database_id = solo.collection.database_id;
+        solo.collection = solo.raft.view().unwrap().collection(database_id, "other").unwrap().unwrap();
+        let partition = solo.raft.view().unwrap().partitions(solo.collection.id).unwrap()[0].id;
         let options = ["backup", "skip_disk_quota_check"].map(|key| (key.to_owned(), skips_quota.to_string())).into();
         let second = solo.submit_with(SubmitImport { options, ..submit(&solo.collection, &[partition]) }).await;
         solo.announce(second).await;
