@@ -29,7 +29,7 @@ use roost_raft::types::{Member, NodeId};
 use roost_state_machine::pb::store::{AccessRemoval, Clock, IdCounter};
 use roost_state_machine::state::cluster::id::RESTORE_MARGIN;
 use roost_state_machine::state::cluster::{backup, journal, restored, worker};
-use roost_state_machine::state::data::garbage;
+use roost_state_machine::state::data::{garbage, history};
 use roost_state_machine::state::engine::tables::{CLOCK, ID_COUNTER, RETIRED_REPLIES, SESSIONS};
 use roost_state_machine::state::streaming::{pchannel, quarantine};
 use roost_state_machine::state::{View, clear_replies, keyspace};
@@ -81,6 +81,7 @@ pub(super) fn rewrite_state(txn: &mut Txn<'_>) -> io::Result<()> {
     journal::skip_ids(txn, margin)?;
     pchannel::skip_terms(txn, TERM_MARGIN)?;
     garbage::hold_after_restore(txn, garbage::HOLD_RESTORED)?;
+    history::restart(txn)?;
     end_sessions(txn)
 }
 

@@ -78,7 +78,8 @@ pub struct ObjectStoreConfig {
     pub gc_scan_interval_ms: u64,
     /// Orphan files younger than this are kept, because a node may still report them (dataCoord.gc.missingTolerance).
     pub gc_missing_tolerance_ms: u64,
-    /// Dropped segments are kept for this time (dataCoord.gc.dropTolerance).
+    /// How far back collections can be restored or undropped, unless their database has the ceiling `history`. Dropped
+    /// segments are kept for this time (dataCoord.gc.dropTolerance).
     pub gc_drop_tolerance_ms: u64,
     /// Maximum number of files that are deleted per second; 0: no limit.
     pub gc_files_per_s: u32,
@@ -144,7 +145,7 @@ impl Default for ObjectStoreConfig {
             gc_interval_ms: 60 * 60 * 1000,
             gc_scan_interval_ms: 168 * 60 * 60 * 1000,
             gc_missing_tolerance_ms: 24 * 60 * 60 * 1000,
-            gc_drop_tolerance_ms: 3 * 60 * 60 * 1000,
+            gc_drop_tolerance_ms: 24 * 60 * 60 * 1000,
             gc_files_per_s: 1000,
             gc_heartbeat_ms: 30_000,
         }
@@ -260,6 +261,12 @@ impl ObjectStoreConfig {
     /// The root path without a trailing `/`. Empty for the bucket root.
     pub fn root(&self) -> &str {
         self.root_path.trim_end_matches('/')
+    }
+
+    /// The root as it begins the paths that a node finds by listing, for which Milvus normalizes a local one too.
+    pub fn listed_root(&self) -> String {
+        let slash = if self.root_path.starts_with('/') { "/" } else { "" };
+        format!("{slash}{}", cloud::clean_path(&self.root_path))
     }
 
     /// Whether `path` equals the root path after normalization.

@@ -10,7 +10,7 @@
 //! - `loops`: the leader's background loops for all of these; `context`: the resources they share during a term;
 //! - `file_resources`: the files that analyzers read;
 //! - `restore`: prepares Milvus' WALs after a restore;
-//! - `undrop`: recovery of dropped collections;
+//! - `undrop`: recovery of dropped collections; `history`: restores to a moment;
 //! - `collection_snapshot`: creating and restoring collection snapshots;
 //! - `operator`: the operator API; `finding`: health check results; `web_ui`: data for Milvus' web UI;
 //! - `usage`: counts for metrics and operators.
@@ -27,6 +27,7 @@ mod file_resources;
 mod finding;
 mod flush;
 mod gc;
+mod history;
 mod import;
 mod index;
 mod limits;

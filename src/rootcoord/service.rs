@@ -85,6 +85,11 @@ impl RootCoordService {
         }
     }
 
+    async fn flush_and_drop_partition(&self, request: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
+        self.datacoord.flush_for_partition_drop(request).await?;
+        self.catalog.drop_partition(request).await
+    }
+
     /// Returns without waiting for the proxies.
     async fn invalidate(&self, request: &CallContext<InvalidateCollMetaCacheRequest>) -> Result<(), CallError> {
         Ok(self.proxies.invalidate(request.message.clone())?)
@@ -257,7 +262,7 @@ service! {
     create_partition_v2(CreatePartitionRequest) -> CreatePartitionResponse:
         write("CreatePartitionV2") => |this, request| this.catalog.create_partition(request).map_ok(partition_response);
     drop_partition(DropPartitionRequest) -> common::Status:
-        write("DropPartition") => |this, request| this.catalog.drop_partition(request);
+        write("DropPartition") => |this, request| this.flush_and_drop_partition(request);
     has_partition(HasPartitionRequest) -> BoolResponse:
         local("HasPartition").unaudited() => |this, request| this.catalog.has_partition(request);
     // Not `.listing()`: this call waits for the WALs, and would hold one of the few permits for large reads.

@@ -90,7 +90,7 @@ const SERIALIZED_DATA_MESSAGES: [(&str, &[&str]); 25] = [
     ("ListResourcesResponse", &[]),
     ("ListRestoreJobsResponse", &["next"]),
     ("ListSegmentsResponse", &["next"]),
-    ("RestoreJob", &["reason", "ended_ms"]),
+    ("RestoreJob", &["reason", "ended_ms", "at_ms"]),
     ("RunCompactionResponse", &[]),
     ("Segment", &["dropped_ms"]),
     ("SegmentIndex", &["name", "reason"]),

@@ -38,7 +38,8 @@ pub(super) fn to_setting(
         Format::Custom(compute) => return compute(value, lookup),
         _ if value.is_empty() && !default_value(setting).is_array() => Ok(String::new()),
         Format::AsIs => convert_as_is(default_value(setting), value),
-        Format::Time(unit) | Format::Size(unit) => scale(value, unit).ok_or(NOT_NUMBER),
+        Format::TimeIfChanged(_) if is_shipped(key, value) => return Ok(None),
+        Format::Time(unit) | Format::TimeIfChanged(unit) | Format::Size(unit) => scale(value, unit).ok_or(NOT_NUMBER),
         Format::Duration => parse_duration_ms(value).map(|ms| format!("{ms:.0}")).ok_or(NOT_DURATION),
         Format::SizeWithUnit => parse_size(value).ok_or(NOT_SIZE),
     };
@@ -57,7 +58,9 @@ pub(super) fn lint_type(key: &KeySpec, value: &str) -> Option<&'static str> {
 /// Converts a setting back to the unit of its Milvus key, if that is known. Durations stay in milliseconds.
 pub(crate) fn to_milvus_value(key: &KeySpec, setting: &str, format: Format, text: &str) -> Option<String> {
     match format {
-        Format::Time(unit) | Format::Size(unit) => parse_f64(text).map(|number| (number / unit as f64).to_string()),
+        Format::Time(unit) | Format::TimeIfChanged(unit) | Format::Size(unit) => {
+            parse_f64(text).map(|number| (number / unit as f64).to_string())
+        }
         // A custom conversion has no inverse. Treat it as the identity only if both defaults agree.
         Format::Custom(_) => {
             let is_same = match default_value(setting) {

@@ -124,7 +124,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "object_storage.gc_missing_tolerance_ms",
         Format::SECONDS,
     ),
-    KeySpec::mapped("dataCoord.gc.dropTolerance", "10800", "object_storage.gc_drop_tolerance_ms", Format::SECONDS),
+    KeySpec::mapped(
+        "dataCoord.gc.dropTolerance",
+        "10800",
+        "object_storage.gc_drop_tolerance_ms",
+        Format::TimeIfChanged(1000),
+    ),
     KeySpec::unused("dataCoord.gc.removeConcurrent", "0", "object_storage.gc_files_per_s limits deletions"),
     KeySpec::unused("dataCoord.gc.slowDownCPUUsageThreshold", "0.6", "object_storage.gc_files_per_s limits deletions"),
     KeySpec::unused(

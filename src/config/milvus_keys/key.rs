@@ -32,6 +32,8 @@ pub enum Format {
     AsIs,
     /// A number that is multiplied by this factor to get milliseconds, for a setting that ends with `_ms`.
     Time(u64),
+    /// Like `Time`, but the shipped value leaves the setting at Roost's own default.
+    TimeIfChanged(u64),
     /// A Go duration, such as `1m30s`.
     Duration,
     /// A number that is multiplied by this factor to get bytes, for a setting that ends with `_bytes`.

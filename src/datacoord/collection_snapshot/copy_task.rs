@@ -1,22 +1,25 @@
-//! Runs the segment copy tasks of restore jobs on data nodes. Every attempt starts from the committed state, so a new
+//! Runs the copies and trims of restore jobs on data nodes. Every attempt starts from the committed state, so a new
 //! leader resumes polling assigned tasks and reassigns lost ones.
 
 use std::io;
 use std::time::Instant;
 
 use futures::{StreamExt, stream};
+use roost_cluster::call_error::CallError;
 use roost_platform::objects::copier::CopyError;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, RestoreStage, TaskKind};
 use roost_state_machine::state::data::collection_snapshot::{
-    AssignCopy, FailSnapshotJob, FinishCopy, SnapshotOutcome, SnapshotView,
+    AssignCopy, AssignTrim, FailSnapshotJob, FinishCopy, FinishTrim, LEADER_NODE, SnapshotOutcome, SnapshotView,
 };
 use roost_state_machine::state::data::task::kind_rank;
+use roost_state_machine::state::{Apply, Command};
 use tokio::sync::Semaphore;
 
 use super::attempts::{BACKOFF_MAX, BACKOFF_MIN, retry_or_fail};
 use super::leader_copy;
-use super::request::{CopySpec, SLOTS};
+use super::request::{CopySpec, SLOTS, finished_payload};
+use super::trim::TrimSpec;
 use crate::admission;
 use crate::context::TermContext;
 use crate::data_nodes::node::{DataNode, NodeSession, TaskKey};
@@ -80,7 +83,9 @@ impl CopyTask<'_> {
     }
 
     async fn fail(&self, reason: AttemptError) -> Result<(), AttemptError> {
-        let command = FailSnapshotJob { job: self.job, reason: reason.to_string() };
+        let trim = self.read_spec()?.and_then(|spec| spec.trim);
+        let text = trim.map_or_else(|| reason.to_string(), |trim| trim.explain(&reason.to_string()));
+        let command = FailSnapshotJob { job: self.job, reason: text };
         self.ctx.leader.propose(command).await.map(drop).map_err(|_| reason)
     }
 
@@ -93,12 +98,14 @@ impl CopyTask<'_> {
         let Some((job, task)) = job.zip(task) else { return Ok(None) };
         let sources = task.copies.iter().map(|copy| snapshots.source(&job, &task, copy.source));
         let sources = sources.collect::<io::Result<_>>()?;
-        Ok(Some(CopySpec { job_id: job.id, task, sources }))
+        let trim = TrimSpec::read(&view, &job, &task)?;
+        Ok(Some(CopySpec { job_id: job.id, task, sources, trim }))
     }
 
     async fn resume(&self) -> Result<(), AttemptError> {
         let Some(spec) = self.read_spec()? else { return Ok(()) };
-        let Some(session) = NodeSession::assigned(spec.task.node, spec.task.node_revision) else {
+        let session = NodeSession::assigned(spec.task.node, spec.task.node_revision);
+        let Some(session) = session.filter(|session| session.id != LEADER_NODE) else {
             return self.attempt().await;
         };
         let node = self.ctx.nodes.find(session)?.ok_or(AttemptError::NodeGone)?;
@@ -106,7 +113,7 @@ impl CopyTask<'_> {
     }
 
     async fn attempt(&self) -> Result<(), AttemptError> {
-        let Some(CopySpec { task, .. }) = self.read_spec()? else { return Ok(()) };
+        let Some(CopySpec { task, trim, .. }) = self.read_spec()? else { return Ok(()) };
         let ticket = QueueTicket {
             priority: kind_rank(TaskKind::Index),
             collection_id: self.job,
@@ -114,12 +121,11 @@ impl CopyTask<'_> {
             failed_on: NodeSession::assigned(task.node, task.node_revision).map(|session| session.id),
         };
         let node = self.ctx.nodes.acquire(ticket, SLOTS).await;
-        let assign = AssignCopy { job: self.job, task: self.number, node: node.id, node_revision: node.revision };
-        self.ctx.leader.propose(assign).await?;
+        self.assign(&node, trim.is_some()).await?;
         let Some(spec) = self.read_spec()? else { return Ok(()) };
         // A data node would fail a task that has no segments.
         if spec.sources.is_empty() {
-            return self.finish(&spec.task).await;
+            return self.finish(self.finish_copy(&spec.task)).await;
         }
         let guard = AttemptGuard { nodes: &self.ctx.nodes, node: &node, key: spec.key() };
         let request = spec.to_request(&self.ctx.cluster.name, &self.ctx.config.get().object_storage);
@@ -127,22 +133,43 @@ impl CopyTask<'_> {
         self.wait_for_copy(&spec, &guard).await
     }
 
+    async fn assign(&self, node: &DataNode, is_trim: bool) -> Result<SnapshotOutcome, CallError> {
+        let (job, task) = (self.job, self.number);
+        let NodeSession { id: node, revision: node_revision } = node.session();
+        if is_trim {
+            self.ctx.leader.propose(AssignTrim { job, task, node, node_revision }).await
+        } else {
+            self.ctx.leader.propose(AssignCopy { job, task, node, node_revision }).await
+        }
+    }
+
     /// Polls a node until it has finished the attempt.
     async fn wait_for_copy(&self, spec: &CopySpec, guard: &AttemptGuard<'_>) -> Result<(), AttemptError> {
         let mut poller = TaskPoller::new(guard.nodes, guard.node, guard.key);
         let started = Instant::now();
-        while !spec.is_copied(poller.next().await?)? {
+        let payload = loop {
+            if let Some(payload) = finished_payload(poller.next().await?)? {
+                break payload;
+            }
             time_limit::check(&self.ctx.config.get().compaction, spec.task.attempt, started.elapsed())?;
+        };
+        if let Some(trim) = &spec.trim {
+            let output = trim.parse_output(&payload).map_err(AttemptError::Failed)?;
+            return self.finish(FinishTrim { finish: self.finish_copy(&spec.task), output }).await;
         }
+        spec.verify_result(&payload).map_err(AttemptError::Failed)?;
         match leader_copy::verify(self.ctx, self.job, self.number).await {
-            Ok(()) => self.finish(&spec.task).await,
+            Ok(()) => self.finish(self.finish_copy(&spec.task)).await,
             Err(CopyError::Permanent(reason)) => Err(AttemptError::Failed(reason)),
             Err(CopyError::Transient(reason)) => Err(AttemptError::Retry(reason)),
         }
     }
 
-    async fn finish(&self, task: &store::RestoreTask) -> Result<(), AttemptError> {
-        let command = FinishCopy { job: self.job, task: self.number, attempt: task.attempt };
+    fn finish_copy(&self, task: &store::RestoreTask) -> FinishCopy {
+        FinishCopy { job: self.job, task: self.number, attempt: task.attempt }
+    }
+
+    async fn finish(&self, command: impl Apply<Reply = SnapshotOutcome> + Into<Command>) -> Result<(), AttemptError> {
         match self.ctx.leader.propose(command).await? {
             // An assignment whose outcome was unknown may have replaced this attempt.
             SnapshotOutcome::Gone => Err(AttemptError::Retry("the attempt was superseded".to_owned())),

@@ -63,7 +63,7 @@ pub(super) async fn run(ctx: &TermContext) {
 
 fn wanted_work(snapshots: SnapshotView<'_>) -> io::Result<BTreeSet<Work>> {
     let restores = snapshots.jobs(None, usize::MAX)?.into_iter().filter_map(|job| match job.stage() {
-        RestoreStage::Reading => Some(Work::ReadBundle { job: job.id, snapshot: job.snapshot_id }),
+        RestoreStage::Reading if job.at_ms == 0 => Some(Work::ReadBundle { job: job.id, snapshot: job.snapshot_id }),
         RestoreStage::Copying => Some(Work::Restore { job: job.id, tasks: job.tasks }),
         _ => None,
     });

@@ -1,4 +1,4 @@
-//! The tasks of restores that the leader copies itself: those of bundles, of Storage V3 and of a local store. It
+//! The tasks of restores that the leader copies itself: those of bundles, moments, Storage V3 and a local store. It
 //! deletes nothing, so a new leader continues with the same targets and skips the files that exist.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use roost_platform::objects::files::{SegmentPath, join_root};
 use roost_platform::objects::manifest::ManifestFile;
 use roost_state_machine::pb::store::{self, RestoreStage, SnapshotSegment};
 use roost_state_machine::state::View;
-use roost_state_machine::state::data::collection_snapshot::{ClaimCopy, FinishCopy, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{ClaimCopy, FinishCopy, LEADER_NODE, SnapshotView};
 use tokio::sync::Semaphore;
 
 use super::attempts::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file, retry_or_fail};
@@ -114,12 +114,14 @@ struct CopyWork {
     attempt: i64,
     /// Otherwise a data node can copy the files.
     is_for_leader: bool,
+    /// A data node ends the task.
+    awaits_trim: bool,
     bundle: Option<store::BundleSource>,
     /// Sources and targets.
     pairs: Vec<(SnapshotSegment, SnapshotSegment)>,
 }
 
-/// Returns false at once if the task is not the leader's.
+/// Returns false if the task is left for a data node: at once, or when there is a copy to trim.
 pub(super) async fn run(ctx: &TermContext, job: i64, task: u64, slots: &Semaphore) -> bool {
     // After an error, the attempt reads again.
     if let Ok(None) = load_task(ctx, job, task).await {
@@ -154,7 +156,9 @@ async fn attempt(ctx: &TermContext, job: i64, task: u64, _slot: JobSlot<'_>) -> 
         return Ok(false);
     }
     commit(ctx, ClaimCopy { job, task }).await?;
-    let Some(CopyWork { attempt, bundle, pairs, .. }) = load_task(ctx, job, task).await? else { return Ok(true) };
+    let Some(CopyWork { attempt, awaits_trim, bundle, pairs, .. }) = load_task(ctx, job, task).await? else {
+        return Ok(true);
+    };
     let config = ctx.config.get();
     let mut source = config.object_storage.clone();
     if let Some(bundle) = &bundle {
@@ -172,6 +176,9 @@ async fn attempt(ctx: &TermContext, job: i64, task: u64, _slot: JobSlot<'_>) -> 
         retry_file(|| sizes.check(store, &name, size)).await
     };
     plan.copy(&copier, "").try_for_each_concurrent(CONCURRENT_FILES, check).await?;
+    if awaits_trim {
+        return Ok(false);
+    }
     commit(ctx, FinishCopy { job, task, attempt }).await.map(|()| true)
 }
 
@@ -184,6 +191,8 @@ fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::R
     let bundle = snapshots.get(job.snapshot_id)?.and_then(|snapshot| snapshot.bundle);
     // A data node drops the leading slash of a target, writes below its working directory, and reports success.
     let mut is_for_leader = bundle.is_some() || kind == StorageKind::Local;
+    // Those of Milvus 2.6 cannot copy at all.
+    is_for_leader |= job.at_ms != 0;
     let mut pairs = Vec::new();
     for id in &task.sources {
         let source = snapshots.source(&job, &task, *id)?;
@@ -193,7 +202,9 @@ fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::R
             pairs.push((source, target));
         }
     }
-    Ok(Some(CopyWork { attempt: task.attempt, is_for_leader, bundle, pairs }))
+    let awaits_trim = task.awaits_trim();
+    is_for_leader &= !awaits_trim || task.node == LEADER_NODE;
+    Ok(Some(CopyWork { attempt: task.attempt, is_for_leader, awaits_trim, bundle, pairs }))
 }
 
 fn read_target(view: &View<'_>, source: &SnapshotSegment, copy: &store::SegmentCopy) -> io::Result<SnapshotSegment> {
@@ -208,6 +219,6 @@ fn read_target(view: &View<'_>, source: &SnapshotSegment, copy: &store::SegmentC
         segment: view.segments().get(copy.target)?,
         files: Some(view.segments().files(copy.target)?),
         indexes: source.indexes.iter().map(index).collect(),
-        moved_files: BTreeMap::new(),
+        ..SnapshotSegment::default()
     })
 }

@@ -5,6 +5,7 @@
 //! - `jobs`: runs the long work: `export`, `ingest` (reads a snapshot's files), `leader_copy` and `copy_task`;
 //! - `attempts`: the slots and retries of that work;
 //! - `copy_task`: runs copy tasks on data nodes; `request`: builds their requests and verifies their results;
+//! - `trim`: the request that cuts a copy off at a moment;
 //! - this file: the leader loop that advances snapshots and restores step by step.
 
 mod attempts;
@@ -20,6 +21,7 @@ mod jobs;
 mod leader_copy;
 mod location;
 mod request;
+mod trim;
 
 use std::time::Duration;
 

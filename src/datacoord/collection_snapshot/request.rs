@@ -12,6 +12,7 @@ use roost_state_machine::pb::data::{
 use roost_state_machine::pb::index::{IndexFilePathInfo, JobState, QueryTaskResponse};
 use roost_state_machine::pb::store;
 
+use super::trim::TrimSpec;
 use crate::data_nodes::node::{TaskKey, TaskRequest};
 use crate::data_nodes::poll::AttemptError;
 
@@ -24,14 +25,19 @@ pub(super) struct CopySpec {
     pub task: store::RestoreTask,
     /// The source segment of each entry in `task.copies`.
     pub sources: Vec<store::SnapshotSegment>,
+    /// Set if the node does not copy, but trims the leader's copy.
+    pub trim: Option<TrimSpec>,
 }
 
 impl CopySpec {
     pub fn key(&self) -> TaskKey {
-        TaskKey { id: self.task.attempt_id, kind: "CopySegment" }
+        TaskKey { id: self.task.attempt_id, kind: if self.trim.is_some() { "Import" } else { "CopySegment" } }
     }
 
     pub fn to_request(&self, cluster: &str, storage: &ObjectStoreConfig) -> TaskRequest {
+        if let Some(trim) = &self.trim {
+            return trim.to_request(self.job_id, &self.task, cluster, storage);
+        }
         let target = |copy: &store::SegmentCopy| CopySegmentTarget {
             collection_id: self.job_id,
             partition_id: copy.partition_id,
@@ -51,27 +57,8 @@ impl CopySpec {
         TaskRequest { payload: request.encode_to_vec(), properties }
     }
 
-    /// Interprets a QueryTask response: false while the task is running. An unknown state never counts as success.
-    pub fn is_copied(&self, response: QueryTaskResponse) -> Result<bool, AttemptError> {
-        let status = response.status.unwrap_or_default();
-        if status.code != 0 {
-            return Err(AttemptError::Retry(format!("the node answered {}: {}", status.code, status.reason)));
-        }
-        let property = |name: &str| response.properties.get(name).cloned().unwrap_or_default();
-        let state = property("task_state");
-        let reason = property("task_reason");
-        match JobState::from_str_name(&state) {
-            Some(JobState::Init | JobState::InProgress) => Ok(false),
-            Some(JobState::Finished) => {
-                self.verify_result(&response.payload).map(|()| true).map_err(AttemptError::Failed)
-            }
-            Some(JobState::Failed) => Err(AttemptError::Failed(reason)),
-            _ => Err(AttemptError::Retry(format!("{state}: {reason}"))),
-        }
-    }
-
     /// Checks that the node wrote exactly the files listed in the new segments' metadata, which is already committed.
-    fn verify_result(&self, payload: &[u8]) -> Result<(), String> {
+    pub fn verify_result(&self, payload: &[u8]) -> Result<(), String> {
         let response =
             QueryCopySegmentResponse::decode(payload).map_err(|error| format!("the result cannot be read: {error}"))?;
         let results: BTreeMap<_, _> = response.segment_results.iter().map(|copy| (copy.segment_id, copy)).collect();
@@ -81,6 +68,23 @@ impl CopySpec {
             }
         }
         Ok(())
+    }
+}
+
+/// Interprets a QueryTask response: `None` while the task is running. An unknown state never counts as success.
+pub(super) fn finished_payload(response: QueryTaskResponse) -> Result<Option<Vec<u8>>, AttemptError> {
+    let status = response.status.unwrap_or_default();
+    if status.code != 0 {
+        return Err(AttemptError::Retry(format!("the node answered {}: {}", status.code, status.reason)));
+    }
+    let property = |name: &str| response.properties.get(name).cloned().unwrap_or_default();
+    let state = property("task_state");
+    let reason = property("task_reason");
+    match JobState::from_str_name(&state) {
+        Some(JobState::Init | JobState::InProgress) => Ok(None),
+        Some(JobState::Finished) => Ok(Some(response.payload)),
+        Some(JobState::Failed) => Err(AttemptError::Failed(reason)),
+        _ => Err(AttemptError::Retry(format!("{state}: {reason}"))),
     }
 }
 
@@ -185,15 +189,13 @@ mod tests {
                 indexes: vec![index],
                 ..Default::default()
             }],
+            trim: None,
         }
     }
 
-    fn finished(segment_results: Vec<CopySegmentResult>) -> QueryTaskResponse {
-        QueryTaskResponse {
-            payload: QueryCopySegmentResponse { segment_results, ..Default::default() }.encode_to_vec(),
-            properties: [("task_state".to_owned(), "JobStateFinished".to_owned())].into(),
-            ..Default::default()
-        }
+    fn verify(result: CopySegmentResult) -> Result<(), String> {
+        let response = QueryCopySegmentResponse { segment_results: vec![result], ..Default::default() };
+        copy_spec().verify_result(&response.encode_to_vec())
     }
 
     #[test]
@@ -214,15 +216,15 @@ mod tests {
             json_key_index_infos: [(102, JsonKeyStats::default())].into(),
             ..Default::default()
         };
-        assert!(copy_spec().is_copied(finished(vec![complete.clone()])).unwrap());
+        assert_eq!(verify(complete.clone()), Ok(()));
         for incomplete in [
             CopySegmentResult { segment_id: 31, ..complete.clone() },
             CopySegmentResult { binlogs: binlogs(6), ..complete.clone() },
             CopySegmentResult { index_infos: BTreeMap::new(), ..complete.clone() },
             CopySegmentResult { json_key_index_infos: BTreeMap::new(), ..complete },
         ] {
-            assert!(matches!(copy_spec().is_copied(finished(vec![incomplete])), Err(AttemptError::Failed(_))));
+            assert!(verify(incomplete).is_err());
         }
-        assert!(matches!(copy_spec().is_copied(QueryTaskResponse::default()), Err(AttemptError::Retry(_))));
+        assert!(matches!(finished_payload(QueryTaskResponse::default()), Err(AttemptError::Retry(_))));
     }
 }

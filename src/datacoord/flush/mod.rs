@@ -3,12 +3,13 @@
 //!
 //! - this file: checks what has been flushed; `collection`: flushes started by a proxy; `flush_all`: flushes all WALs;
 //! - `client`: flushes for clients without a proxy; `cut`: the flushes that precede drops, snapshots and backups;
-//! - `task`: the leader task that flushes for drops and snapshots.
+//! - `task`: the leader task that flushes for drops and snapshots; `history`: flushes for restores to a moment.
 
 mod client;
 mod collection;
 mod cut;
 mod flush_all;
+mod history;
 mod task;
 
 use std::collections::BTreeMap;
@@ -58,6 +59,12 @@ fn are_flushed(view: &View<'_>, vchannels: &[String], segments: &[i64], flush_ts
         }
     }
     Ok(true)
+}
+
+/// Whether a streaming node has each of the collection's WALs.
+fn has_owners(view: &View<'_>, collection: &store::Collection) -> io::Result<bool> {
+    let is_assigned = |row: store::PChannel| row.state() == store::PChannelState::Assigned;
+    collection.pchannels.iter().try_fold(true, |all, name| Ok(all && view.pchannel(name)?.is_some_and(is_assigned)))
 }
 
 /// A collection's flush progress.

@@ -13,14 +13,14 @@ use roost_cluster::leader::{Leader, LeaderTask};
 use roost_cluster::raft_node::StateChange;
 use roost_milvus::proxies::ProxyRegistry;
 use roost_platform::process::backoff::Backoff;
-use roost_state_machine::pb::store::{self, PChannelState};
-use roost_state_machine::state::Event;
+use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::collection::{CloseCollection, closing};
 use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 use roost_state_machine::state::data::collection_snapshot::{CutSnapshot, FailSnapshotJob};
 use roost_state_machine::state::streaming::replayed_drop;
+use roost_state_machine::state::{Event, View};
 
-use super::{FlushError, Flusher};
+use super::{Cut, FlushError, Flusher};
 use crate::{DataCoord, limits};
 
 /// A flush is sent again after this time.
@@ -127,12 +127,24 @@ impl Term<'_> {
             Work::Drop { .. } => closing::held_drop(view.as_ref(), collection_id)?.is_some(),
             Work::Snapshot { id, .. } => SnapshotView::new(view.as_ref()).get(id)?.is_some_and(|row| row.is_flushing()),
         };
-        let row = if is_waiting { view.collection_in_any_state(collection_id)? } else { None };
+        let row = match work {
+            _ if !is_waiting => None,
+            // The moment of a dropped collection has no vchannels to flush.
+            Work::Snapshot { id, .. } if is_moment(&view, id)? => {
+                Some(view.collection_by_id(collection_id)?.unwrap_or_default())
+            }
+            _ => view.collection_in_any_state(collection_id)?,
+        };
         Ok(row.map(|row| store::Collection { schema: Vec::new(), ..row }))
     }
 
     /// `unsaved` counts the flushes that a node has taken and not finished.
     async fn attempt(&self, work: Work, collection: &store::Collection, unsaved: &mut u32) -> Result<(), CallError> {
+        if let Work::Snapshot { id, .. } = work
+            && is_moment(&self.leader.view()?, id)?
+        {
+            return self.attempt_moment(id, collection).await;
+        }
         if !self.has_owners(collection)? {
             return Ok(());
         }
@@ -161,10 +173,24 @@ impl Term<'_> {
         }
     }
 
+    /// The state machine decides by the checkpoints, whatever has become of the flush.
+    async fn attempt_moment(&self, id: i64, collection: &store::Collection) -> Result<(), CallError> {
+        let has_wal = self.leader.view()?.streaming()?.ever_enabled;
+        if has_wal && !self.has_owners(collection)? {
+            return Ok(());
+        }
+        if has_wal && let Err(error) = self.flusher.flush(collection, Instant::now() + ATTEMPT_TIMEOUT).await {
+            tracing::info!(snapshot = id, %error, "the flush for a restore has not ended");
+        }
+        self.leader.propose(CutSnapshot { id, cut: Cut::new() }).await.map(drop)
+    }
+
     /// Thousands of drops may wait for the next streaming node, and should not all poll for it in short intervals.
     fn has_owners(&self, collection: &store::Collection) -> io::Result<bool> {
-        let view = self.leader.view()?;
-        let is_assigned = |row: store::PChannel| row.state() == PChannelState::Assigned;
-        collection.pchannels.iter().try_fold(true, |all, name| Ok(all && view.pchannel(name)?.is_some_and(is_assigned)))
+        super::has_owners(&self.leader.view()?, collection)
     }
+}
+
+fn is_moment(view: &View<'_>, id: i64) -> io::Result<bool> {
+    Ok(SnapshotView::new(view.as_ref()).get(id)?.is_some_and(|row| row.moment.is_some()))
 }

@@ -16,6 +16,7 @@ use roost_raft::kv::Read;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 use roost_state_machine::state::data::garbage::{EndGc, GcProgress, GcStep, StepPermission};
+use roost_state_machine::state::data::history::{HistoryView, PRUNE_BATCH_SIZE, PruneHistory};
 
 use super::usage::UsageSource;
 
@@ -90,11 +91,27 @@ impl Collector {
         if self.run.scan {
             self.precheck().await?;
         }
+        self.prune_history().await?;
         self.delete_records().await?;
         if self.run.scan {
             self.delete_orphans().await?;
         }
         Ok(())
+    }
+
+    /// Deletes the old definitions that have left their windows.
+    async fn prune_history(&self) -> Result<(), GcError> {
+        let drop_tolerance_ms = self.settings.gc_drop_tolerance_ms;
+        let now_ms = self.leader.view()?.clock_ms()?;
+        loop {
+            let outdated = self.read(move |read| HistoryView::new(read).outdated(drop_tolerance_ms, now_ms)).await?;
+            if outdated.is_empty() || self.run.dry {
+                return Ok(());
+            }
+            for collections in outdated.chunks(PRUNE_BATCH_SIZE) {
+                self.leader.propose(PruneHistory { collections: collections.to_vec(), drop_tolerance_ms }).await?;
+            }
+        }
     }
 
     /// Reads the state on a thread that may block, because there can be many records.

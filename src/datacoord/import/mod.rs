@@ -30,4 +30,5 @@ pub(crate) use allowed_dirs::is_allowed_path;
 pub(super) use jobs::run;
 pub(crate) use options::skips_disk_quota;
 pub(crate) use progress::failure_reason;
+pub(crate) use response::written_segment;
 pub(crate) use sources::refuse_own_files;

@@ -116,16 +116,7 @@ fn parse_write_result(spec: &ImportSpec, payload: &[u8]) -> TaskStatus {
         Ok(response) => response.import_segments_info,
         Err(error) => return TaskStatus::Retry(format!("the result cannot be read: {error}")),
     };
-    let mut by_id: BTreeMap<i64, ImportSegmentInfo> = BTreeMap::new();
-    for info in reported {
-        let merged = by_id.entry(info.segment_id).or_default();
-        merged.imported_rows = merged.imported_rows.saturating_add(info.imported_rows);
-        merged.binlogs.extend(info.binlogs);
-        merged.statslogs.extend(info.statslogs);
-        merged.deltalogs.extend(info.deltalogs);
-        merged.bm25logs.extend(info.bm25logs);
-        merged.manifest_path = info.manifest_path;
-    }
+    let mut by_id = merge_by_id(reported);
     let rows = by_id.values().map(rows_in_files).fold(0, i64::saturating_add);
     let ids = (spec.task.first_segment..).take(spec.task.places.len());
     let segments =
@@ -136,6 +127,32 @@ fn parse_write_result(spec: &ImportSpec, payload: &[u8]) -> TaskStatus {
         }
         (Ok(_), Some(id)) => TaskStatus::Retry(format!("the result has a foreign segment {id}")),
         (Err(rejection), _) => TaskStatus::Retry(rejection.reason()),
+    }
+}
+
+fn merge_by_id(reported: Vec<ImportSegmentInfo>) -> BTreeMap<i64, ImportSegmentInfo> {
+    let mut by_id: BTreeMap<i64, ImportSegmentInfo> = BTreeMap::new();
+    for info in reported {
+        let merged = by_id.entry(info.segment_id).or_default();
+        merged.imported_rows = merged.imported_rows.saturating_add(info.imported_rows);
+        merged.binlogs.extend(info.binlogs);
+        merged.statslogs.extend(info.statslogs);
+        merged.deltalogs.extend(info.deltalogs);
+        merged.bm25logs.extend(info.bm25logs);
+        merged.manifest_path = info.manifest_path;
+    }
+    by_id
+}
+
+/// Parses the result of a write task with only one segment, which may have stayed empty.
+pub(crate) fn written_segment(payload: &[u8], id: i64) -> Result<WrittenSegment, String> {
+    let response =
+        QueryImportResponse::decode(payload).map_err(|error| format!("the result cannot be read: {error}"))?;
+    let mut by_id = merge_by_id(response.import_segments_info);
+    let info = by_id.remove(&id).unwrap_or_default();
+    match by_id.keys().next() {
+        Some(other) => Err(format!("the result has a foreign segment {other}")),
+        None => to_written_segment(id, &info).map_err(|rejection| rejection.reason()),
     }
 }
 

@@ -38,6 +38,9 @@ impl SnapshotService {
             MethodSpec::write("ExportCollectionSnapshot"),
             MethodSpec::write("RestoreBundle"),
             MethodSpec::local("ListRestoreJobs").unaudited().viewer(),
+            MethodSpec::local("DescribeCollectionHistory").unaudited().viewer(),
+            MethodSpec::write("PreviewRestore").operator(),
+            MethodSpec::write("RestoreCollection"),
         ],
     };
 
@@ -155,6 +158,27 @@ impl CollectionSnapshots for SnapshotService {
     async fn list_restore_jobs(&self, request: Request<Filter>) -> RpcResult<ListRestoreJobsResponse> {
         self.read(request, list_jobs).await
     }
+
+    async fn describe_collection_history(
+        &self,
+        request: Request<CollectionHistoryRequest>,
+    ) -> RpcResult<CollectionHistory> {
+        let CallContext { call, message, .. } = CallContext::from_request(request)?;
+        to_grpc(self.0.describe_history(&call, message).await)
+    }
+
+    async fn preview_restore(&self, request: Request<RestoreCollectionRequest>) -> RpcResult<RestorePreview> {
+        let CallContext { call, message, .. } = CallContext::from_request(request)?;
+        to_grpc(self.0.preview_restore(&call, message).await)
+    }
+
+    async fn restore_collection(
+        &self,
+        request: Request<RestoreCollectionRequest>,
+    ) -> RpcResult<RestoreCollectionResponse> {
+        let CallContext { call, message, .. } = CallContext::from_request(request)?;
+        to_grpc(self.0.restore_moment(&call, message).await)
+    }
 }
 
 fn resolve_collection(view: &View<'_>, snapshot: &SnapshotName) -> Result<i64, CallError> {
@@ -266,6 +290,7 @@ fn job_to_proto(view: &View<'_>, job: store::RestoreJob) -> io::Result<RestoreJo
         segments: job.segments,
         copied_segments: job.copied_segments,
         created_ms: job.begun_ms,
+        at_ms: job.at_ms,
         ended_ms: job.ended_ms,
     })
 }

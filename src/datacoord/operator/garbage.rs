@@ -125,7 +125,8 @@ fn retention_reason(
     now_ms: u64,
 ) -> io::Result<String> {
     let view = View::new(read);
-    let retained_until_ms = row.dropped_at_ms.saturating_add(settings.gc_drop_tolerance_ms);
+    let window_ms = view.history().window_ms(row.collection_id, settings.gc_drop_tolerance_ms)?;
+    let retained_until_ms = row.dropped_at_ms.saturating_add(window_ms);
     if retained_until_ms > now_ms {
         let minutes = retained_until_ms.saturating_sub(now_ms).div_ceil(MS_PER_MINUTE);
         return Ok(format!("dropped segments are kept for some time, this one for {minutes} more minutes"));

@@ -61,6 +61,7 @@ fn to_proto(
     row: store::DroppedCollection,
 ) -> io::Result<DroppedCollection> {
     let flushing = closing::is_closing(read, row.id)?;
+    let window_ms = View::new(read).history().window_ms(row.id, settings.gc_drop_tolerance_ms)?;
     Ok(DroppedCollection {
         flushing,
         incomplete: !flushing && is_incomplete(read, &row)?,
@@ -68,7 +69,7 @@ fn to_proto(
         // The API's name for an undrop in progress.
         returning: row.is_undropping(),
         dropped_ms: row.dropped_ms,
-        kept_until_ms: row.dropped_ms.saturating_add(settings.gc_drop_tolerance_ms),
+        kept_until_ms: row.dropped_ms.saturating_add(window_ms),
         segments: row.segments,
         rows: row.rows,
         name: row.name,

@@ -18,7 +18,7 @@ pub(super) enum Stage {
     Discarded { at_ms: u64 },
     /// A dropped index, which the next garbage collection run discards.
     Unused { seen_ms: u64 },
-    /// A dropped segment, which is retained for the drop tolerance.
+    /// A dropped segment, which is retained for its collection's window.
     Dropped { at_ms: u64 },
 }
 
@@ -26,6 +26,8 @@ pub(super) enum Stage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GarbageUsage {
     pub bytes: u64,
+    /// The part of `bytes` in dropped segments, which restores to a moment and undrops read.
+    pub history_bytes: u64,
     pub segments: u64,
     /// The stage of the record that will be deleted first, and the segment or build id in its file names.
     earliest: Option<(Stage, i64)>,
@@ -33,12 +35,14 @@ pub struct GarbageUsage {
 
 impl GarbageUsage {
     pub(super) fn add(&mut self, stage: Stage, id: i64, segments: u64, bytes: u64) {
-        *self = self.merge(GarbageUsage { bytes, segments, earliest: Some((stage, id)) });
+        let history_bytes = if matches!(stage, Stage::Dropped { .. }) { bytes } else { 0 };
+        *self = self.merge(GarbageUsage { bytes, history_bytes, segments, earliest: Some((stage, id)) });
     }
 
     pub fn merge(self, other: GarbageUsage) -> GarbageUsage {
         GarbageUsage {
             bytes: self.bytes.saturating_add(other.bytes),
+            history_bytes: self.history_bytes.saturating_add(other.history_bytes),
             segments: self.segments.saturating_add(other.segments),
             earliest: self.earliest.into_iter().chain(other.earliest).min(),
         }
@@ -49,12 +53,11 @@ impl GarbageUsage {
     }
 
     /// Returns the earliest time at which a run may delete the first record.
-    pub fn due_ms(&self, settings: &ObjectStoreConfig) -> Option<u64> {
-        let tolerance_ms = settings.gc_drop_tolerance_ms;
+    pub fn due_ms(&self, window_ms: u64) -> Option<u64> {
         Some(match self.earliest?.0 {
-            Stage::Discarded { at_ms } => at_ms.saturating_add(LOAD_GRACE_MS.min(tolerance_ms)),
+            Stage::Discarded { at_ms } => at_ms.saturating_add(LOAD_GRACE_MS.min(window_ms)),
             Stage::Unused { seen_ms } => seen_ms,
-            Stage::Dropped { at_ms } => at_ms.saturating_add(tolerance_ms),
+            Stage::Dropped { at_ms } => at_ms.saturating_add(window_ms),
         })
     }
 }

@@ -105,6 +105,10 @@ pub fn limit(view: &View<'_>, config: &Config, row: &store::Database, ceiling: C
         Ceiling::Memory => {
             (row.ceiling(ceiling).map(|bytes| bytes as f64), Some(memory::database_bytes(view.as_ref(), row.id)?))
         }
+        Ceiling::History => {
+            let window_ms = row.ceiling(ceiling).unwrap_or(config.object_storage.gc_drop_tolerance_ms);
+            (Some(window_ms as f64), None)
+        }
         Ceiling::Collections => {
             // With a limit that is not a number, no collection can be created.
             let most = max_collections(row, &DdlLimits::from(&config.limits), view.rules()?).unwrap_or(0);

@@ -7,7 +7,7 @@ use roost_cluster::backup_store::{BackupStore, ReadError, SCRATCH_DIR};
 use roost_cluster::call_error::CallError;
 use roost_cluster::data_dir;
 use roost_cluster::leader::{Leader, LeaderTask};
-use roost_config::{BackupLocation, BackupSchedule, ObjectStoreConfig};
+use roost_config::{BackupLocation, BackupSchedule};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::migration::{Import, Phase};
 use roost_state_machine::pb::store::{BackupBook, PChannel, PChannelState};
@@ -140,8 +140,9 @@ impl BackupContext {
             return Ok(());
         }
         let (state, now_ms) = self.read(|read| Ok((backup::registry(read)?, View::new(read).clock_ms()?)))?;
-        let drop_tolerance_ms = self.live_config.get().object_storage.gc_drop_tolerance_ms;
-        if drop_tolerance_ms != state.drop_tolerance_ms.unwrap_or(ObjectStoreConfig::default().gc_drop_tolerance_ms) {
+        let default_ms = self.live_config.get().object_storage.gc_drop_tolerance_ms;
+        let drop_tolerance_ms = self.read(|read| View::new(read).history().shortest_window_ms(default_ms))?;
+        if drop_tolerance_ms != state.shortest_window_ms() {
             self.propose(leader, ConfigureBackups { drop_tolerance_ms }).await?;
         }
         // The replicated clock advances only when an entry is applied.

@@ -99,6 +99,7 @@ impl Gateway {
         self.catalog
             .unless_committed(&request.call, self.check_partition_ddl(request, names, "drop").await.map(drop))
             .await?;
+        self.datacoord.flush_for_partition_drop(request).await?;
         self.catalog.drop_partition(request).await
     }
 

@@ -77,6 +77,10 @@
 //! | 0x51 | channel order         |                             | `ChannelOrder`   |
 //! | 0x52 | channel by use        | vchannels u64, number u16   | `Present`        |
 //! | 0x53 | index replacement     | collection, new index i64   | `IndexReplacement` |
+//! | 0x54 | timeline              |                             | `Timeline`       |
+//! | 0x55 | collection's history  | collection i64              | `CollectionHistory` |
+//! | 0x56 | catalog version       | collection i64, number u64  | `CatalogVersion` |
+//! | 0x57 | segment's versions    | segment i64                 | `SegmentVersions` |
 //! | 0x60 | key space             |                             | `KeySpace`       |
 //! | 0x61 | lease                 | id i64                      | `Lease`          |
 //! | 0x62 | lease's key           | lease i64, key bytes        | `Present`        |

@@ -215,13 +215,16 @@ impl BroadcastContext {
         if begun.ids.contains(&id) { Ok(()) } else { Err(AttemptError::Blocked) }
     }
 
-    /// Gives a truncation message a time tick of at least `truncated_ts`, so that later messages get higher ticks. An
-    /// import with an earlier or equal tick would fail.
+    /// Gives a message a time tick of at least its change's timestamp, so that later messages get higher ticks.
     fn barrier_property(&self, task: &store::BroadcastTask) -> std::io::Result<Option<(String, String)>> {
-        if task.kind() != MessageType::TruncateCollection {
-            return Ok(None);
-        }
-        Ok(self.leader.view()?.collection_by_id(task.subject_id)?.map(|row| time_tick::barrier(row.truncated_ts)))
+        let changed_ts: fn(store::Collection) -> u64 = match task.kind() {
+            // An import with an earlier or equal tick would fail.
+            MessageType::TruncateCollection => |row| row.truncated_ts,
+            // An earlier moment must have no row of the new schema.
+            MessageType::AlterCollection => |row| row.updated_ts,
+            _ => return Ok(None),
+        };
+        Ok(self.leader.view()?.collection_by_id(task.subject_id)?.map(changed_ts).map(time_tick::barrier))
     }
 
     /// Appends to these vchannels, and commits the successful appends even if others failed.

@@ -1,11 +1,11 @@
 //! The import tasks of simulated data nodes. A path like `/import/1-500.json` stands for a file with one row for each
-//! key in that range; no other file exists. Rows under `/backup/` have old timestamps.
+//! key in that range; only binlogs exist beside them. Rows under `/backup/` have old timestamps.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use prost::Message;
-use roost_platform::objects::files::SegmentPath;
+use roost_platform::objects::files::{BinlogKind, SegmentPath};
 use roost_state_machine::error::ok_status;
 use roost_state_machine::pb::data::{
     FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, ImportTaskStateV2, PartitionImportStats,
@@ -16,6 +16,7 @@ use roost_state_machine::pb::internal::ImportFile;
 use roost_state_machine::pb::schema::CollectionSchema;
 
 use super::advice::with_advice;
+use super::binlog_import;
 use super::data_node::TaskResult;
 use super::query_state::{MilvusError, code};
 use super::store::{Row, SegmentFiles, SimStore};
@@ -147,7 +148,8 @@ pub fn import(store: &SimStore, payload: &[u8]) -> Result<TaskResult, MilvusErro
         slot: request.task_slot,
     };
     task.check()?;
-    let version = if request.use_loon_ffi || task.schema.is_some_and(has_text) { V3 } else { V2 };
+    let needs_v3 = task.schema.is_some_and(has_text) && !binlog_import::is_of_deletes(&request);
+    let version = if request.use_loon_ffi || needs_v3 { V3 } else { V2 };
     if request.cluster_id.is_empty() || request.ts == 0 || request.storage_version != version {
         let detail = "the import lacks the cluster, the time of the rows or the format of segments".to_owned();
         return Err(MilvusError(code::INTERNAL, detail));
@@ -164,35 +166,58 @@ pub fn import(store: &SimStore, payload: &[u8]) -> Result<TaskResult, MilvusErro
     Ok(TaskResult { state: job_state(state), reason, payload: payload.encode_to_vec() })
 }
 
-fn write(store: &SimStore, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<ImportSegmentInfo>, String> {
-    let mut sharded = KeysByShard::new();
+/// Returns the rows to write, by vchannel and partition.
+fn read(
+    store: &SimStore,
+    request: &ImportRequest,
+    task: &Task<'_>,
+) -> Result<BTreeMap<(String, i64), Vec<Row>>, String> {
+    if let Some(rows) = binlog_import::read(store, request) {
+        let ([vchannel], [partition]) = (task.vchannels, task.partitions) else {
+            return Err(with_advice("no simulated node spreads binlogs over shards or partitions"));
+        };
+        let rows = rows?;
+        return Ok(BTreeMap::from_iter((!rows.is_empty()).then(|| ((vchannel.clone(), *partition), rows))));
+    }
+    let is_backup = task.files.iter().flat_map(|file| &file.paths).any(|path| path.starts_with("/backup/"));
+    let time_tick = if is_backup { request.ts.saturating_sub(BACKUP_AGE) } else { request.ts };
+    let mut sharded = BTreeMap::<_, Vec<Row>>::new();
     for file in task.files {
         for (location, keys) in task.shard_keys(file)? {
-            sharded.entry(location).or_default().extend(keys);
+            sharded.entry(location).or_default().extend(keys.into_iter().map(|key| Row { time_tick, key, id: 0 }));
         }
     }
+    Ok(sharded)
+}
+
+fn write(store: &SimStore, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<ImportSegmentInfo>, String> {
+    let sharded = read(store, request, task)?;
     let schema = request.schema.clone().unwrap_or_default();
     let range = request.id_range.as_ref().ok_or("there are no ids")?;
     let mut ids = range.begin..range.end;
     // Every row gets an id, whether or not it is also the key.
-    let rows: usize = sharded.values().map(Vec::len).sum();
+    let is_of_deletes = binlog_import::is_of_deletes(request);
+    let rows: usize = if is_of_deletes { 0 } else { sharded.values().map(Vec::len).sum() };
     ids.nth(rows).ok_or_else(|| format!("{} ids do not suffice for {rows} rows", range.end - range.begin))?;
-    let is_backup = task.files.iter().flat_map(|file| &file.paths).any(|path| path.starts_with("/backup/"));
-    let time_tick = if is_backup { request.ts.saturating_sub(BACKUP_AGE) } else { request.ts };
     let mut written = Vec::new();
-    for ((vchannel, partition), keys) in sharded {
+    for ((vchannel, partition), rows) in sharded {
         let is_target = |segment: &&roost_state_machine::pb::data::ImportRequestSegment| {
             segment.vchannel == vchannel && segment.partition_id == partition
         };
         let segment = request.request_segments.iter().find(is_target);
         let segment = segment.ok_or_else(|| format!("no segment for partition {partition} in {vchannel}"))?;
-        let row = |&key: &i64| Row { time_tick, key, id: 0 };
-        let rows: Vec<Row> = keys.iter().map(row).collect();
         let location = SegmentPath {
             collection_id: request.collection_id,
             partition_id: partition,
             segment_id: segment.segment_id,
         };
+        if is_of_deletes {
+            let log_id = ids.next().ok_or("the ids do not suffice for the files")?;
+            let deltalogs = vec![store.write_binlog(BinlogKind::Deltas, location, 0, log_id, &rows)];
+            let deltalogs = with_paths("delta_log", location, deltalogs);
+            written.push(ImportSegmentInfo { segment_id: segment.segment_id, deltalogs, ..Default::default() });
+            continue;
+        }
         let next_id = || ids.next().unwrap_or_default();
         let (files, manifest_path) = if request.storage_version == V3 {
             let mut segment = V3Segment::new(store, task.storage.map_or("", |storage| &storage.root_path), location);

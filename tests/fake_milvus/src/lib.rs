@@ -15,6 +15,7 @@ mod advice;
 mod analyzer;
 mod appends;
 mod args;
+mod binlog_import;
 mod broadcast_history;
 mod channels;
 mod columns;

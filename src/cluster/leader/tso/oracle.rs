@@ -121,7 +121,7 @@ impl TsoAllocator {
     pub async fn skip_to(&self, physical_ms: u64, deadline: Instant) -> Result<(), TsoError> {
         // A window that is being opened may start at an earlier bound, so wait for it.
         self.reserve(1, deadline).await?;
-        self.window().ok_or(TsoError::NotLeader)?.skip_to(physical_ms);
+        self.window().ok_or(TsoError::NotLeader)?.skip_to(physical_ms, self.clock.now_ms());
         self.window_low.notify_one();
         Ok(())
     }

@@ -42,6 +42,17 @@ fn a_window_serves_only_between_its_bounds_and_never_backwards() {
 }
 
 #[test]
+fn timestamps_that_are_ahead_of_the_clock_tell_its_moments_apart() {
+    let window = TsoWindow::new(1, 4000, 9000);
+    window.skip_to(4000, 1000);
+    let timeline = roost_state_machine::pb::store::Timeline { since_ms: 0, leads: Vec::from_iter(window.lead()) };
+    for now_ms in [1000, 1001, 2500, 4100, 4200, 4201, 6000] {
+        assert_eq!(timeline.time_of(window.reserve(now_ms, 1000).unwrap()), now_ms);
+    }
+    assert_eq!(window.reserve(7000, 1), Ok(compose(7000)), "the clock has caught up");
+}
+
+#[test]
 fn a_timestamp_is_what_milvus_clients_decode() {
     assert_eq!(compose(1_700_000_000_000) | 5, 445_644_800_000_000_005);
     assert_eq!(physical_ms(445_644_800_000_000_005), 1_700_000_000_000);

@@ -2,6 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+use roost_state_machine::pb::store::TsoLead;
+use roost_state_machine::state::data::history::LEAD_TIMESTAMPS_PER_MS;
+
 use super::{compose, physical_ms};
 
 /// Serves [first, bound) in ascending order, each timestamp once.
@@ -12,6 +16,9 @@ pub struct TsoWindow {
     next: AtomicU64,
     /// One past the largest timestamp that may be served. The bound only grows.
     bound: AtomicU64,
+    /// What the latest lead would have given at time 0, or 0 without one.
+    lead_base: AtomicU64,
+    lead: Mutex<Option<TsoLead>>,
 }
 
 /// The committed bound is used up, or the clock has passed it.
@@ -23,7 +30,7 @@ impl TsoWindow {
     pub fn new(term: u64, start_ms: u64, committed_ms: u64) -> Self {
         let next = AtomicU64::new(compose(start_ms));
         let bound = AtomicU64::new(compose(committed_ms));
-        TsoWindow { term, next, bound }
+        TsoWindow { term, next, bound, lead_base: AtomicU64::new(0), lead: Mutex::new(None) }
     }
 
     pub fn term(&self) -> u64 {
@@ -36,7 +43,12 @@ impl TsoWindow {
 
     /// Returns the smallest timestamp that [`TsoWindow::reserve`] could return at `now_ms`.
     pub fn peek_next(&self, now_ms: u64) -> u64 {
-        self.next.load(Ordering::Acquire).max(compose(now_ms))
+        self.next.load(Ordering::Acquire).max(self.floor(now_ms))
+    }
+
+    fn floor(&self, now_ms: u64) -> u64 {
+        let elapsed = now_ms.saturating_mul(LEAD_TIMESTAMPS_PER_MS);
+        compose(now_ms).max(self.lead_base.load(Ordering::Acquire).saturating_add(elapsed))
     }
 
     /// Reserves `count` consecutive timestamps and returns the first. Timestamps follow the clock but never go back.
@@ -44,7 +56,7 @@ impl TsoWindow {
     pub fn reserve(&self, now_ms: u64, count: u32) -> Result<u64, WindowExhausted> {
         let mut next = self.next.load(Ordering::Acquire);
         loop {
-            let first = next.max(compose(now_ms));
+            let first = next.max(self.floor(now_ms));
             let end = first.checked_add(u64::from(count)).ok_or(WindowExhausted)?;
             if end > self.bound.load(Ordering::Acquire) {
                 return Err(WindowExhausted);
@@ -56,9 +68,20 @@ impl TsoWindow {
         }
     }
 
-    /// Gives up the timestamps before this millisecond.
-    pub fn skip_to(&self, physical_ms: u64) {
-        self.next.fetch_max(compose(physical_ms), Ordering::AcqRel);
+    /// Gives up the timestamps before `start_ms`. While these are ahead of the clock, they advance slowly with it, so
+    /// that a restore can tell the moments apart.
+    pub fn skip_to(&self, start_ms: u64, now_ms: u64) {
+        let mut lead = self.lead.lock();
+        self.next.fetch_max(compose(start_ms), Ordering::AcqRel);
+        if compose(start_ms) > self.floor(now_ms) {
+            self.lead_base.store(compose(start_ms) - now_ms * LEAD_TIMESTAMPS_PER_MS, Ordering::Release);
+            *lead = Some(TsoLead { since_ms: now_ms, start_ms });
+        }
+    }
+
+    /// Returns the latest time at which timestamps have gone ahead of the clock.
+    pub fn lead(&self) -> Option<TsoLead> {
+        *self.lead.lock()
     }
 
     /// Raises the bound. Exactly this bound must have been committed in this window's term.

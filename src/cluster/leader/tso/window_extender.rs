@@ -4,12 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use roost_platform::process::backoff::Backoff;
 use roost_raft::injected_bug;
 use roost_state_machine::limits;
+use roost_state_machine::pb::store::TsoLead;
 use roost_state_machine::pb::tso::ClockRequest;
 use roost_state_machine::pb::tso::timestamp_client::TimestampClient;
 use roost_state_machine::state::cluster::migration;
+use roost_state_machine::state::data::history::RecordLead;
 use roost_state_machine::state::streaming::quarantine;
 use roost_state_machine::state::{ExtendTso, RewindClock};
 use tokio::time::Instant;
@@ -74,12 +77,15 @@ impl LeaderTask for WindowExtender {
     async fn run(&self, leader: &Leader) {
         // Closes the window when the term ends, for whatever reason.
         let _guard = scopeguard::guard(leader.term(), |term| self.oracle.close(term));
-        let window = self.open_with_retry(leader).await;
+        let (window, mut recorded_lead) = self.open_with_retry(leader).await;
         let interval = Duration::from_millis((self.oracle.window_ms / 8).max(1));
         let mut last_check: Option<Instant> = None;
         let mut last_rewind: Option<Instant> = None;
         let mut last_extension = Instant::now();
         loop {
+            if let Some(lead) = window.lead().filter(|lead| Some(*lead) != recorded_lead) {
+                recorded_lead = record_lead(leader, lead).await.unwrap_or(None);
+            }
             // The timeout also extends an idle cluster's window, so that the next request need not wait for a commit.
             let _ = tokio::time::timeout(interval, self.oracle.window_low.notified()).await;
             if self.oracle.clock.is_suspect() && last_check.is_none_or(|last| last.elapsed() > CLOCK_CHECK_INTERVAL) {
@@ -116,11 +122,11 @@ impl WindowExtender {
         WindowExtender { oracle, clocks }
     }
 
-    async fn open_with_retry(&self, leader: &Leader) -> Arc<TsoWindow> {
+    async fn open_with_retry(&self, leader: &Leader) -> (Arc<TsoWindow>, Option<TsoLead>) {
         let mut backoff = Backoff::new(RETRY_DELAY, RETRY_DELAY_MAX);
         loop {
             match self.open(leader).await {
-                Ok(window) => return window,
+                Ok(opened) => return opened,
                 Err(error) => {
                     tracing::warn!(term = leader.term(), %error, "cannot open the timestamp window; retrying")
                 }
@@ -129,7 +135,8 @@ impl WindowExtender {
         }
     }
 
-    async fn open(&self, leader: &Leader) -> Result<Arc<TsoWindow>, ExtendError> {
+    /// Also returns the lead that it has recorded.
+    async fn open(&self, leader: &Leader) -> Result<(Arc<TsoWindow>, Option<TsoLead>), ExtendError> {
         leader.raft().read_barrier((Instant::now() + limits::CALL_TIMEOUT_DEFAULT).into_std()).await?;
         // Read the migration state before the bound, because finishing a migration raises the bound.
         let is_migrating = migration::current(leader.view()?.as_ref())?.blocks_serving();
@@ -152,9 +159,13 @@ impl WindowExtender {
         let from_ms = earliest_ms.max(if reused { 0 } else { found_ms });
         let committed_ms = self.propose_bound(leader, from_ms + self.oracle.window_ms).await?;
         let window = Arc::new(TsoWindow::new(leader.term(), from_ms, committed_ms));
+        // If this node's clock is behind, the moments up to the last entry still belong to earlier leaders.
+        window.skip_to(from_ms, self.oracle.clock.now_ms().max(clock_ms));
+        let recorded_lead =
+            OptionFuture::from(window.lead().map(|lead| record_lead(leader, lead))).await.transpose()?;
         self.oracle.open(window.clone());
         tracing::info!(term = leader.term(), found_ms, from_ms, committed_ms, "timestamp oracle opened");
-        Ok(window)
+        Ok((window, recorded_lead.flatten()))
     }
 
     async fn extend(&self, leader: &Leader, window: &TsoWindow) -> Result<(), ExtendError> {
@@ -221,6 +232,15 @@ impl WindowExtender {
 fn head_start_ms(leader: &Leader) -> Result<u64, ExtendError> {
     let quarantine = quarantine::duration(leader.view()?.as_ref())?.unwrap_or_default();
     Ok(quarantine.min(HEAD_START_MAX).as_secs() * 1000)
+}
+
+/// Returns `None` while the cluster keeps no history. Like an extension, it does not wait for a slow apply.
+async fn record_lead(leader: &Leader, lead: TsoLead) -> Result<Option<TsoLead>, ExtendError> {
+    if !leader.view()?.rules()?.keeps_history() {
+        return Ok(None);
+    }
+    leader.commit_without_apply(RecordLead { since_ms: lead.since_ms, start_ms: lead.start_ms }.into()).await?;
+    Ok(Some(lead))
 }
 
 fn extend_command(bound_ms: u64) -> ExtendTso {

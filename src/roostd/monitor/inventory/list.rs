@@ -65,16 +65,17 @@ fn filter_items<'l>(tracker: &'l InventoryTracker, request: &ListStorageRequest)
         }
         let live = entry.live;
         let index_bytes = entry.counts.index_bytes;
-        let garbage_bytes = entry.garbage().bytes;
+        let garbage = entry.garbage();
         total.collections += u64::from(entry.catalog.is_some());
         total.rows = total.rows.saturating_add(live.rows);
         total.segments = total.segments.saturating_add(live.segments);
         total.data_bytes = total.data_bytes.saturating_add(live.bytes);
         total.index_bytes = total.index_bytes.saturating_add(index_bytes);
-        total.garbage_bytes = total.garbage_bytes.saturating_add(garbage_bytes);
+        total.garbage_bytes = total.garbage_bytes.saturating_add(garbage.bytes);
+        total.history_bytes = total.history_bytes.saturating_add(garbage.history_bytes);
         total.snapshot_bytes = total.snapshot_bytes.saturating_add(entry.counts.snapshot_bytes);
         let sort_key = match order {
-            Order::Bytes => [index_bytes, garbage_bytes, entry.counts.snapshot_bytes]
+            Order::Bytes => [index_bytes, garbage.bytes, entry.counts.snapshot_bytes]
                 .into_iter()
                 .fold(live.bytes, u64::saturating_add),
             Order::Rows => live.rows,
@@ -113,6 +114,7 @@ fn to_proto(
     let partitions = entry.catalog.map_or(0, |catalog| u32::try_from(catalog.partitions).unwrap_or(u32::MAX));
     let loaded_partitions = view.load(id)?.map_or(partitions, |load| load.loaded_count(partitions));
     let dropped = UndropView::new(view.as_ref()).get(id)?.filter(|_| entry.catalog.is_none());
+    let window_ms = view.history().window_ms(id, settings.gc_drop_tolerance_ms)?;
     Ok(CollectionStorage {
         database: entry.database.clone(),
         collection: entry.name.clone(),
@@ -124,12 +126,14 @@ fn to_proto(
         data_bytes: entry.live.bytes,
         index_bytes: entry.counts.index_bytes,
         garbage_bytes: garbage.bytes,
-        garbage_due_ms: garbage.due_ms(settings),
+        garbage_due_ms: garbage.due_ms(window_ms),
         garbage_waits_for: blockers.blocker_for(id, &garbage),
         snapshot_bytes: entry.counts.snapshot_bytes,
         aliases: entry.aliases.clone(),
         unloaded_partitions: partitions.saturating_sub(loaded_partitions),
         idle: view.serving(id)?.is_idle(),
         kept: dropped.map(|row| KeptCollection { dropped_ms: row.dropped_ms, rows: row.rows, segments: row.segments }),
+        history_bytes: garbage.history_bytes,
+        window_ms,
     })
 }

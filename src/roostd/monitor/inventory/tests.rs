@@ -97,6 +97,8 @@ fn files_count_as_data_indexes_or_garbage_until_they_are_deleted() {
     let line = site.list_verified().remove(0);
     assert_eq!((line.rows, line.segments, line.data_bytes), (3010, 301, 30_100));
     assert_eq!((line.index_bytes, line.garbage_bytes, line.garbage_waits_for), (2100, 7 + 2 * 107, None));
+    assert_eq!((line.history_bytes, line.window_ms), (2 * 107, ObjectStoreConfig::default().gc_drop_tolerance_ms));
+    assert_eq!(site.list(&ListStorageRequest::default()).total.unwrap().history_bytes, 2 * 107);
 
     site.run(Command::Garbage(GarbageCommand::Pause(PauseGc {
         collection_id: books.id,

@@ -77,6 +77,7 @@ fn check_snapshot(row: &mut RowCheck<'_>, id: i64, snapshot: &CollectionSnapshot
     }
     match snapshot.state() {
         CollectionSnapshotState::Flushing => row.require_key(&FLUSHING, &(snapshot.collection_id, id)),
+        CollectionSnapshotState::Taking if snapshot.moment.is_some() => Ok(()),
         CollectionSnapshotState::Taking => row.require_key(&IN_PROGRESS, &snapshot.collection_id),
         CollectionSnapshotState::Reading | CollectionSnapshotState::Ready => {
             let members = count_rows(row.read, &SNAPSHOT_SEGMENTS, &id)?.saturating_sub(count_rows(

@@ -10,6 +10,7 @@ mod cluster;
 mod collection_snapshots;
 mod dropped;
 mod file_resources;
+mod history;
 mod report;
 mod segments;
 mod streaming;
@@ -30,6 +31,7 @@ pub fn run(read: &dyn Read, should_stop: &dyn Fn() -> bool) -> io::Result<CheckR
     dropped::check(&mut checker);
     file_resources::check(&mut checker);
     collection_snapshots::check(&mut checker);
+    history::check(&mut checker);
     access::check(&mut checker);
     streaming::check(&mut checker);
     segments::check(&mut checker);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::backup;
 use crate::error::Rejection;
 use crate::state::data::garbage;
+use crate::state::data::history;
 use crate::state::engine::clock;
 use crate::state::engine::reply::ClockRewound;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
@@ -34,6 +35,7 @@ impl Apply for RewindClock {
         if self.to_ms < ctx.now_ms {
             garbage::rewind(ctx, self.to_ms)?;
             backup::rewind(ctx.txn, self.to_ms)?;
+            history::on_rewind(ctx)?;
         }
         Ok(ClockRewound { now_ms: self.to_ms.min(ctx.now_ms) })
     }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::data::history;
 use crate::state::engine::limits::{MAX_TSO_BOUND_MS, MAX_TSO_STEP_MS};
 use crate::state::engine::reply::TsoExtended;
 use crate::state::engine::tables::TSO_BOUND;
@@ -35,6 +36,7 @@ impl Apply for ExtendTso {
             return Ok(TsoExtended { bound_ms });
         }
         self.check(bound_ms.max(ctx.now_ms))?;
+        history::begin(ctx)?;
         TSO_BOUND.put(ctx.txn, &(), &store::TsoBound { bound_ms: self.bound_ms });
         ctx.events.push(Event::TsoExtended { bound_ms: self.bound_ms });
         Ok(TsoExtended { bound_ms: self.bound_ms })

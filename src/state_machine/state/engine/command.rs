@@ -20,6 +20,7 @@ use crate::state::cluster::tso::ExtendTso;
 use crate::state::cluster::worker::WorkerCommand;
 use crate::state::data::collection_snapshot::SnapshotCommand;
 use crate::state::data::garbage::GarbageCommand;
+use crate::state::data::history::HistoryCommand;
 use crate::state::data::import::ImportCommand;
 use crate::state::data::segment::SegmentCommand;
 use crate::state::data::task::TaskCommand;
@@ -66,5 +67,6 @@ commands! {
         31 => CollectionSnapshot(SnapshotCommand),
         32 => RewindClock(RewindClock),
         33 => SetCeilings(SetCeilings),
+        34 => History(HistoryCommand),
     }
 }

@@ -17,6 +17,7 @@ use crate::state::catalog::{alias, channel, collection, database, index, partiti
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{self, WorkerChanges};
 use crate::state::data::garbage::GarbageView;
+use crate::state::data::history::HistoryView;
 use crate::state::data::import::ImportView;
 use crate::state::data::segment::SegmentView;
 use crate::state::data::task::TaskView;
@@ -83,6 +84,10 @@ impl<'a> View<'a> {
     }
 
     /// Finds a database by name. An empty name means the default database.
+    pub fn history(&self) -> HistoryView<'_> {
+        HistoryView::new(self.as_ref())
+    }
+
     pub fn database(&self, name: &str) -> io::Result<Option<store::Database>> {
         database::lookup(self.as_ref(), name)
     }

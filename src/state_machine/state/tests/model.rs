@@ -73,6 +73,7 @@ impl CatalogModel {
             Command::Alias(command) => self.alias(command),
             Command::Access(_) => unreachable!("access has a model of its own"),
             Command::CollectionSnapshot(_) => unreachable!("snapshots have their own tests"),
+            Command::History(_) => unreachable!("the history has its own tests"),
             Command::Disarm(_) => unreachable!("the catalogue raises no alarms"),
             Command::Operator(_) => unreachable!("operators are no part of the catalogue"),
             Command::FileResource(_) => unreachable!("file resources are no part of the catalogue"),

@@ -253,5 +253,7 @@ rules! {
         revisions_skip_time_since_backup,
         /// The changes of a key point to each other, and only a few are indexed.
         chains_versions,
+        /// Changes record what they overwrite, so that a collection can be restored to a moment.
+        keeps_history,
     }
 }

@@ -16,6 +16,7 @@ use crate::state::catalog::index::CreateIndex;
 use crate::state::catalog::param_key::BACKFILLING_FIELDS;
 use crate::state::catalog::{name, property};
 use crate::state::cluster::worker::{self, Feature};
+use crate::state::data::history;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::COLLECTIONS;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
@@ -61,6 +62,7 @@ impl Apply for AddFunctionField {
             let names: Vec<&str> = row.backfilling_names().into_iter().chain([field.name.as_str()]).collect();
             let set = vec![(BACKFILLING_FIELDS.to_owned(), names.join(","))];
             row.properties = property::apply_changes(&row.properties, &set, &[], ctx.rules)?;
+            history::on_collection_changing(ctx, &row)?;
             COLLECTIONS.put(ctx.txn, &row.id, &row);
         }
         let mut index = self.index.clone();

@@ -16,6 +16,7 @@ use crate::state::catalog::param_key::{MAX_FIELD_ID, NAMESPACE_SHARDING};
 use crate::state::catalog::property::{self, Properties, to_pairs};
 use crate::state::catalog::{alias, database, file_resource, name, partition, schema, totals};
 use crate::state::cluster::id;
+use crate::state::data::history;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
@@ -75,6 +76,7 @@ impl Apply for CreateCollection {
         database::add_collection(ctx, &database, &self.limits)?;
         totals::add_capacity(ctx.txn, partitions, self.shards, &self.limits)?;
 
+        history::begin(ctx)?;
         let id = id::alloc(ctx, 1)?;
         let channels = channel::allocate(ctx, id, self.shards)?;
         for partition in &self.partitions {

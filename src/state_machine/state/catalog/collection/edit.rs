@@ -13,6 +13,7 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::catalog::{file_resource, index, memory};
 use crate::state::cluster::journal;
+use crate::state::data::history;
 use crate::state::engine::limits::MAX_SCHEMA_BYTES;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::LOADS;
@@ -128,6 +129,7 @@ pub(crate) fn write(
 ) -> Result<CollectionAltered, ApplyError> {
     row.updated_ts = row.updated_ts.max(ts);
     outbox::collection_altered(ctx, &row)?;
+    history::on_collection_changing(ctx, &row)?;
     revision::save(ctx, &mut row);
     let database_id = row.database_id;
     let collection_id = row.id;

@@ -10,6 +10,7 @@ use super::{find, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::{alias, database, name};
+use crate::state::data::history;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
@@ -127,6 +128,7 @@ impl RenameCollection {
         row.updated_ts = row.updated_ts.max(self.ts);
         COLLECTION_NAMES.put(ctx.txn, &(to.id, row.name.clone()), &store::Reference { id });
         DATABASE_COLLECTIONS.put(ctx.txn, &(to.id, id), &store::Present {});
+        history::on_collection_changing(ctx, &row)?;
         revision::save(ctx, &mut row);
         ctx.events.push(Event::CollectionRenamed {
             old_database_id,

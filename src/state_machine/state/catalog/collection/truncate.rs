@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{find, revision};
 use crate::state::catalog::name;
 use crate::state::data::collection_snapshot;
+use crate::state::data::history;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
@@ -32,6 +33,7 @@ impl Apply for TruncateCollection {
         let changed = row.truncated_ts < self.ts;
         if changed {
             row.truncated_ts = self.ts;
+            history::on_collection_changing(ctx, &row)?;
             revision::save(ctx, &mut row);
             let database_id = row.database_id;
             let collection_id = row.id;

@@ -23,10 +23,12 @@ pub enum Ceiling {
     /// Bytes of loaded rows, in all replicas.
     Memory,
     Collections,
+    /// Milliseconds for which dropped segments and old definitions are kept.
+    History,
 }
 
 impl Ceiling {
-    pub const ALL: [Ceiling; 8] = [
+    pub const ALL: [Ceiling; 9] = [
         Ceiling::Insert,
         Ceiling::Delete,
         Ceiling::Search,
@@ -35,6 +37,7 @@ impl Ceiling {
         Ceiling::Disk,
         Ceiling::Memory,
         Ceiling::Collections,
+        Ceiling::History,
     ];
     /// The name of the one ceiling that is a list.
     pub const RESOURCE_GROUPS: &str = "resource-groups";
@@ -50,6 +53,7 @@ impl Ceiling {
             Ceiling::Disk => "disk",
             Ceiling::Memory => "memory",
             Ceiling::Collections => "collections",
+            Ceiling::History => "history",
         }
     }
 

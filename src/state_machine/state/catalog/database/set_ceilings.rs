@@ -108,7 +108,7 @@ mod tests {
         let mut amounts = Ceiling::ALL.map(|ceiling| (ceiling, None)).to_vec();
         amounts[0].1 = Some(5);
         let command = SetCeilings { database: "a".into(), amounts, resource_groups: Some(vec!["g".into()]) };
-        let pinned = ["0121016108000105010002000300040005000600070001010167", "010e0201"];
+        let pinned = ["01210161090001050100020003000400050006000700080001010167", "010e0201"];
         assert_stored_as(command, DatabaseAltered { database_id: 1, changed: true }, pinned);
     }
 }

@@ -18,6 +18,7 @@ use super::replace::announce;
 use super::rows::remove;
 use crate::pb::store;
 use crate::state::cluster::id;
+use crate::state::data::history;
 use crate::state::data::task::truncate_reason;
 use crate::state::engine::tables::{INDEX_REPLACEMENTS, INDEX_TOTALS, INDEXES};
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, View};
@@ -111,6 +112,8 @@ fn take_over(ctx: &mut CommandContext<'_, '_>, successor: store::Index) -> io::R
     let collection_id = successor.collection_id;
     let succession = successor.succession_or_own();
     let old = INDEXES.require(ctx.txn, &(collection_id, succession.replaces))?;
+    history::on_index_changing(ctx, &old)?;
+    history::on_index_changing(ctx, &successor)?;
     remove(ctx.txn, (collection_id, old.id))?;
     let succession = Some(store::IndexSuccession { replaces: 0, is_built: true, ..succession });
     let new = store::Index { name: old.name, succession, ..successor };

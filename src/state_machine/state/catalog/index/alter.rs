@@ -11,6 +11,7 @@ use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{collection, index_kind};
 use crate::state::cluster::worker;
+use crate::state::data::history;
 use crate::state::engine::tables::{INDEXES, LOADS};
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
@@ -55,6 +56,7 @@ impl Apply for AlterIndex {
         let index_params = property::apply_changes(&index.index_params, &self.set, &self.delete, ctx.rules)?;
         let changed = user_params != index.user_params || index_params != index.index_params;
         if changed {
+            history::on_index_changing(ctx, &index)?;
             index.user_params = user_params;
             index.index_params = index_params;
             index.updated_ts = index.updated_ts.max(self.ts);

@@ -7,6 +7,7 @@ use roost_machine::kv::{Read, Txn};
 
 use crate::pb::store;
 use crate::state::catalog::collection;
+use crate::state::data::history;
 use crate::state::engine::limits::{MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::{INDEX_BACKFILLS, INDEX_REPLACEMENTS, INDEX_TOTALS, INDEXES};
 use crate::state::{CommandContext, Event};
@@ -41,7 +42,7 @@ impl store::Index {
     }
 
     /// Whether both index the same field, and the same path within it.
-    pub(super) fn has_same_target(&self, other: &store::Index) -> bool {
+    pub(crate) fn has_same_target(&self, other: &store::Index) -> bool {
         self.field_id == other.field_id && self.json_path() == other.json_path()
     }
 }
@@ -95,6 +96,7 @@ pub(super) fn drop_with_successor(ctx: &mut CommandContext<'_, '_>, index: &stor
     if let Some(successor) = successor_of(ctx.txn, index)? {
         remove(ctx.txn, (collection_id, successor.id))?;
     }
+    history::on_index_changing(ctx, index)?;
     remove(ctx.txn, (collection_id, index.id))?;
     ctx.events.push(Event::IndexDropped { collection_id, index_id: index.id });
     Ok(())

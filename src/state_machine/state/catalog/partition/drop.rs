@@ -8,6 +8,7 @@ use super::full_name;
 use super::rows::{lookup, remove};
 use crate::error::Rejection;
 use crate::state::catalog::{collection, schema, totals};
+use crate::state::data::history;
 use crate::state::data::segment;
 use crate::state::engine::reply::PartitionDropped;
 use crate::state::engine::tables::{COLLECTIONS, LOADS};
@@ -48,6 +49,7 @@ impl Apply for DropPartition {
         crate::state::serving::unserved::check_released(ctx, &partition)?;
         row.partitions = row.partitions.checked_sub(1).ok_or_else(|| COLLECTIONS.missing(&row.id))?;
         totals::remove_capacity(ctx.txn, 1, row.shards)?;
+        history::on_partition_dropped(ctx, &row, &partition)?;
         remove(ctx.txn, &partition);
         collection::revision::save(ctx, &mut row);
         load::remove_partition(ctx, &row, partition.id)?;

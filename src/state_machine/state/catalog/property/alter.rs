@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Properties, apply_changes, fmt_keys};
 use crate::error::Rejection;
 use crate::state::catalog::{collection, name};
+use crate::state::data::history;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox;
@@ -47,6 +48,7 @@ impl Apply for AlterCollectionProperties {
             row.properties = properties;
             row.updated_ts = row.updated_ts.max(self.ts);
             outbox::collection_altered(ctx, &row)?;
+            history::on_collection_changing(ctx, &row)?;
             collection::revision::save(ctx, &mut row);
             ctx.events.push(Event::CollectionAltered {
                 database_id: row.database_id,

@@ -6,9 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::registry;
 use super::{Done, rows};
+use crate::pb::store;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
-/// Records the leader's `gc_drop_tolerance_ms`, for offline readers of a backup.
+/// The default of the releases that recorded only other values.
+const UNRECORDED_TOLERANCE_MS: u64 = 3 * 60 * 60 * 1000;
+
+impl store::BackupBook {
+    /// Returns for how long garbage collection keeps every dropped segment.
+    pub fn shortest_window_ms(&self) -> u64 {
+        self.drop_tolerance_ms.unwrap_or(UNRECORDED_TOLERANCE_MS)
+    }
+}
+
+/// Records the shortest window of any database, for offline readers of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigureBackups {
     pub drop_tolerance_ms: u64,

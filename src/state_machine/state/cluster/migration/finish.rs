@@ -9,6 +9,7 @@ use crate::pb::migration::{Import, Phase};
 use crate::pb::store::TsoBound;
 use crate::state::cluster::journal;
 use crate::state::data::garbage;
+use crate::state::data::history;
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::TSO_BOUND;
 use crate::state::streaming::quarantine;
@@ -48,6 +49,7 @@ impl Apply for FinishMigration {
             imported_ms.saturating_add(WRITE_GRACE_MS).min(import.began_ms),
         )?;
         garbage::replace_hold(ctx, HOLD_IMPORTED)?;
+        history::restart(ctx.txn)?;
         stash::discard(ctx.txn)?;
         // Have the leader check Woodpecker's metadata against the WAL files before it assigns any pchannel.
         quarantine::begin_after_handover(ctx)?;

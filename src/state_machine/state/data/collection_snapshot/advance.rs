@@ -5,7 +5,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Done, EXPORTS, JOBS, SNAPSHOTS, capture, export_job, lifecycle, restore_job};
+use super::{Done, EXPORTS, JOBS, SNAPSHOTS, capture, export_job, lifecycle, moment, restore_job};
 use crate::pb::store::{self, CollectionSnapshotState};
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -44,7 +44,10 @@ impl fmt::Display for AdvanceSnapshot {
 fn advance_snapshot(ctx: &mut CommandContext<'_, '_>, row: store::CollectionSnapshot) -> io::Result<()> {
     match row.state() {
         CollectionSnapshotState::Flushing => expire_flush(ctx, row),
-        CollectionSnapshotState::Taking => capture::copy_batch(ctx, row),
+        CollectionSnapshotState::Taking => match row.moment {
+            Some(progress) => moment::copy_batch(ctx, row, progress),
+            None => capture::copy_batch(ctx, row),
+        },
         CollectionSnapshotState::Reading | CollectionSnapshotState::Ready => lifecycle::save_or_drop(ctx, row),
         CollectionSnapshotState::Dropping | CollectionSnapshotState::Unspecified => lifecycle::purge_batch(ctx, &row),
     }
@@ -52,7 +55,7 @@ fn advance_snapshot(ctx: &mut CommandContext<'_, '_>, row: store::CollectionSnap
 
 fn expire_flush(ctx: &mut CommandContext<'_, '_>, row: store::CollectionSnapshot) -> io::Result<()> {
     if row.due_ms().is_some_and(|due_ms| due_ms <= ctx.now_ms) {
-        lifecycle::begin_drop(ctx, row, "the streaming nodes have not flushed its collection in time")?;
+        lifecycle::give_up(ctx, row, "the streaming nodes have not flushed its collection in time")?;
     }
     Ok(())
 }

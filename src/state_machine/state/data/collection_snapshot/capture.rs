@@ -125,21 +125,30 @@ fn copy_segment(
     if !includes(row, segment) {
         return Ok(false);
     }
-    let files = with_relative_paths(segment, SEGMENT_FILES.get_or_default(txn, &segment.id)?);
+    let files = SEGMENT_FILES.get_or_default(txn, &segment.id)?;
+    let Some(member) = to_member(txn, segment.clone(), files, &row.indexes)? else { return Ok(false) };
+    add_member(txn, row, &member, progress.size.get_or_insert_default());
+    Ok(true)
+}
+
+/// Adds the segment's finished builds of these indexes. Returns `None` if it has nothing to copy.
+pub(super) fn to_member(
+    read: &dyn Read,
+    segment: store::Segment,
+    files: store::SegmentFiles,
+    index_ids: &[i64],
+) -> io::Result<Option<store::SnapshotSegment>> {
+    let files = with_relative_paths(&segment, files);
     // A data node fails the whole copy task if one segment has no binlogs.
     let has_no_logs = files.binlogs.iter().chain(&files.deltalogs).all(|group| group.binlogs.is_empty());
     let is_in_manifest = segment.has_manifest() && segment.rows > 0;
-    if has_no_logs && !(is_in_manifest && View::new(txn).rules()?.supports_storage_v3()) {
-        return Ok(false);
+    if has_no_logs && !(is_in_manifest && View::new(read).rules()?.supports_storage_v3()) {
+        return Ok(None);
     }
-    let mut indexes = TaskView::new(txn).indexes(segment.id)?;
+    let mut indexes = TaskView::new(read).indexes(segment.id)?;
     indexes.retain(|index| index.state() == IndexState::Finished && !index.files.is_empty());
-    indexes.retain(|index| row.indexes.binary_search(&index.index_id).is_ok());
-
-    let copy =
-        store::SnapshotSegment { segment: Some(segment.clone()), files: Some(files), indexes, ..Default::default() };
-    add_member(txn, row, &copy, progress.size.get_or_insert_default());
-    Ok(true)
+    indexes.retain(|index| index_ids.binary_search(&index.index_id).is_ok());
+    Ok(Some(store::SnapshotSegment { segment: Some(segment), files: Some(files), indexes, ..Default::default() }))
 }
 
 /// Writes a segment of a snapshot with its holds, and adds it to `size`.

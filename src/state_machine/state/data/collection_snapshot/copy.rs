@@ -13,7 +13,7 @@ use super::{JOBS, TASKS};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, RestoreStage};
 use crate::state::data::task::TaskView;
-use crate::state::data::{segment, task};
+use crate::state::data::{history, segment, task};
 use crate::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENTS};
 use crate::state::{ApplyError, CommandContext};
 
@@ -31,19 +31,20 @@ pub(super) fn active_task(
 
 /// Drops the segments of a task's latest attempt, so that garbage collection deletes their files.
 pub(super) fn discard(ctx: &mut CommandContext<'_, '_>, task: &store::RestoreTask) -> io::Result<()> {
-    for copy in &task.copies {
-        let row = read_as_imported(ctx.txn, copy.target)?;
-        match row.state() {
-            SegmentState::Dropped => segment::write(ctx.txn, &row)?,
-            _ => segment::drop_segment(ctx, row)?,
-        }
+    task.copies.iter().try_for_each(|copy| discard_segment(ctx, copy.target))
+}
+
+pub(super) fn discard_segment(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
+    let row = read_as_imported(ctx, id)?;
+    match row.state() {
+        SegmentState::Dropped => segment::write(ctx.txn, &row),
+        _ => segment::drop_segment(ctx, row),
     }
-    Ok(())
 }
 
 /// Marks a hidden segment as flushed and queues the tasks it still needs, unless a client has dropped it.
 pub(super) fn reveal(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), ApplyError> {
-    let mut row = read_as_imported(ctx.txn, id)?;
+    let mut row = read_as_imported(ctx, id)?;
     if row.state() == SegmentState::Dropped {
         return Ok(segment::write(ctx.txn, &row)?);
     }
@@ -61,7 +62,7 @@ pub(super) fn reveal(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), Ap
 }
 
 /// Reads a segment with `importing` cleared. That flag keeps garbage collection from removing the record.
-fn read_as_imported(read: &dyn Read, id: i64) -> io::Result<store::Segment> {
-    let row = SEGMENTS.require(read, &id)?;
-    Ok(store::Segment { importing: false, ..row })
+fn read_as_imported(ctx: &CommandContext<'_, '_>, id: i64) -> io::Result<store::Segment> {
+    let row = SEGMENTS.require(ctx.txn, &id)?;
+    Ok(history::joined(ctx, store::Segment { importing: false, ..row }))
 }

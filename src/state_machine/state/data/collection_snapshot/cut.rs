@@ -13,7 +13,7 @@ use std::io;
 use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::{FLUSHING, IN_PROGRESS, SNAPSHOTS, SnapshotOutcome, capture, create};
+use super::{FLUSHING, IN_PROGRESS, SNAPSHOTS, SnapshotOutcome, capture, create, moment};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
@@ -41,6 +41,9 @@ impl Apply for CutSnapshot {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SnapshotOutcome, ApplyError> {
         let row = SNAPSHOTS.get(ctx.txn, &self.id)?.filter(store::CollectionSnapshot::is_flushing);
         let Some(mut row) = row else { return Ok(SnapshotOutcome::Gone) };
+        if let Some(progress) = row.moment {
+            return Ok(moment::cut(ctx, row, progress)?);
+        }
         let collection = collection::find_by_id(ctx.txn, row.collection_id)?;
         let key = (collection.id, self.id);
         let changed_ts = FLUSHING.get_or_default(ctx.txn, &key)?.changed_ts;

@@ -26,7 +26,7 @@ impl Apply for FailSnapshotJob {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SnapshotOutcome, ApplyError> {
         if let Some(row) = SNAPSHOTS.get(ctx.txn, &self.job)?.filter(|row| row.is_flushing()) {
-            lifecycle::begin_drop(ctx, row, &self.reason)?;
+            lifecycle::give_up(ctx, row, &self.reason)?;
         } else if let Some(job) = EXPORTS.get(ctx.txn, &self.job)?.filter(|job| !job.has_ended()) {
             export_job::fail(ctx, job, &self.reason)?;
         } else if let Some(job) = JOBS.get(ctx.txn, &self.job)?.filter(store::RestoreJob::needs_snapshot) {

@@ -28,7 +28,7 @@ impl Apply for FinishCopy {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SnapshotOutcome, ApplyError> {
         let active = active_task(ctx.txn, self.job, self.task)?
-            .filter(|(_, task)| task.node != 0 && task.attempt == self.attempt);
+            .filter(|(_, task)| task.node != 0 && task.attempt == self.attempt && !task.awaits_trim());
         let Some((mut job, task)) = active else { return Ok(SnapshotOutcome::Gone) };
         job.copied_segments = job.copied_segments.saturating_add(task.sources.len() as u64);
         TASKS.put(ctx.txn, &(job.id, self.task), &store::RestoreTask { done: true, ..task });

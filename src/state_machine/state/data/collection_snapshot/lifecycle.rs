@@ -6,7 +6,7 @@ use std::io;
 use roost_machine::kv::Read;
 
 use super::rows::{emit_changed, remove, save};
-use super::{BATCH_SIZE, DEFINITIONS, FLUSHING, HOLDS, IN_PROGRESS, SNAPSHOT_SEGMENTS, SnapshotView};
+use super::{BATCH_SIZE, DEFINITIONS, FLUSHING, HOLDS, IN_PROGRESS, SNAPSHOT_SEGMENTS, SnapshotView, moment};
 use crate::error::Rejection;
 use crate::pb::store::{self, CollectionSnapshotState, CollectionState};
 use crate::state::cluster::journal;
@@ -52,7 +52,7 @@ pub(super) fn remove_pin(
 /// Clears expired pins and protection, then saves the snapshot, or drops it if it has no pin and no collection.
 pub(super) fn save_or_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot) -> io::Result<()> {
     clear_expired(&mut row, ctx.now_ms);
-    if row.pins.is_empty() && (row.bundle.is_some() || !has_collection(ctx.txn, row.collection_id)?) {
+    if row.pins.is_empty() && (row.is_hidden() || !has_collection(ctx.txn, row.collection_id)?) {
         return begin_drop(ctx, row, "with its last pin, after its collection");
     }
     save(ctx, &row)
@@ -69,13 +69,25 @@ pub(super) fn clear_expired(row: &mut store::CollectionSnapshot, now_ms: u64) {
     }
 }
 
+/// Ends a snapshot whose flush has failed.
+pub(super) fn give_up(
+    ctx: &mut CommandContext<'_, '_>,
+    row: store::CollectionSnapshot,
+    reason: &str,
+) -> io::Result<()> {
+    match row.moment {
+        Some(moment) => moment::fail(ctx, moment, reason),
+        None => begin_drop(ctx, row, reason),
+    }
+}
+
 /// Marks the snapshot as dropping, which frees its name. The leader then deletes its rows in batches.
 pub(super) fn begin_drop(
     ctx: &mut CommandContext<'_, '_>,
     mut row: store::CollectionSnapshot,
     reason: &str,
 ) -> io::Result<()> {
-    if row.state() == CollectionSnapshotState::Taking {
+    if row.state() == CollectionSnapshotState::Taking && row.moment.is_none() {
         IN_PROGRESS.delete(ctx.txn, &row.collection_id);
     }
     if row.is_flushing() {
@@ -85,9 +97,11 @@ pub(super) fn begin_drop(
     row.protected_until_ms = 0;
     if let Some(bundle) = &mut row.bundle {
         bundle.spec.clear();
-        return save(ctx, &row);
     }
     save(ctx, &row)?;
+    if row.is_hidden() {
+        return Ok(());
+    }
     let event = journal::event(journal::COLLECTION_SNAPSHOT, "dropped", &row.name);
     event.collection(row.collection_id).detail(reason.to_owned()).write(ctx)
 }

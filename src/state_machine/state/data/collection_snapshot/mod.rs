@@ -3,12 +3,14 @@
 //! A snapshot copies only metadata: the collection's definition, and its segments with their file lists and indexes. It
 //! places a hold on each segment id and build id in its file paths, and garbage collection skips held files. A restore
 //! creates a new collection, and data nodes or the leader copy the files into hidden segments of that collection. A
-//! *bundle* is a copy of a snapshot and its files outside the cluster.
+//! *bundle* is a copy of a snapshot and its files outside the cluster. A restore of a *moment* takes a hidden snapshot
+//! from the collection's `history`, and data nodes *trim* the segments that were being written then.
 //!
 //! All commands are long-running, because they are rare and most of them touch a batch of segments.
 
 mod advance;
 mod assign_copy;
+mod assign_trim;
 mod begin;
 mod bundle_address;
 mod capture;
@@ -21,13 +23,16 @@ mod export;
 mod export_job;
 mod fail;
 mod finish_copy;
+mod finish_trim;
 mod ingest;
 mod lifecycle;
+mod moment;
 mod pin;
 mod report_export;
 mod restore;
 mod restore_bundle;
 mod restore_job;
+mod restore_moment;
 mod rows;
 mod validate;
 mod view;
@@ -38,6 +43,7 @@ use crate::state::engine::table::Table;
 
 pub use advance::AdvanceSnapshot;
 pub use assign_copy::AssignCopy;
+pub use assign_trim::AssignTrim;
 pub use begin::BeginSnapshot;
 pub use bundle_address::BundleAddress;
 pub use capture::JSON_FORMAT_MIN;
@@ -52,13 +58,16 @@ pub(crate) use drop::on_collection_dropped;
 pub use export::ExportSnapshot;
 pub use fail::FailSnapshotJob;
 pub use finish_copy::FinishCopy;
+pub use finish_trim::FinishTrim;
 pub use ingest::IngestBatch;
 pub(crate) use ingest::insert_migrated;
+pub use moment::MomentSource;
 pub use pin::{PinSnapshot, UnpinSnapshot};
 pub use report_export::ExportProgress;
 pub use restore::RestoreSnapshot;
 pub use restore_bundle::RestoreBundle;
 pub(crate) use restore_job::on_target_truncated;
+pub use restore_moment::RestoreMoment;
 pub use view::{CompactionProtection, SnapshotView};
 
 commands! {
@@ -79,6 +88,9 @@ commands! {
         13 => ReportExport(ExportProgress),
         14 => Begin(BeginSnapshot),
         15 => Cut(CutSnapshot),
+        16 => RestoreMoment(Box<RestoreMoment>),
+        17 => AssignTrim(AssignTrim),
+        18 => FinishTrim(FinishTrim),
     }
 }
 

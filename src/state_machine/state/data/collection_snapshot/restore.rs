@@ -15,6 +15,7 @@ use crate::state::catalog::partition::CreatePartition;
 use crate::state::catalog::{collection, database, name};
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
+use crate::state::data::history;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::tables::{COLLECTIONS, INDEXES};
@@ -91,6 +92,12 @@ impl RestoreSnapshot {
         if let Some(bundle) = &snapshot.bundle {
             source.clone_from(&bundle.uri);
             snapshot.collection_id = job.id;
+            job.set_stage(RestoreStage::Reading);
+        }
+        if let Some(moment) = &mut snapshot.moment {
+            source = format!("{} at {}", snapshot.name, history::format_ms(moment.at_ms));
+            moment.job_id = job.id;
+            job.at_ms = moment.at_ms;
             job.set_stage(RestoreStage::Reading);
         }
         lifecycle::add_pin(ctx, snapshot, store::SnapshotPin { id: job.id, expires_ms: 0, of_restore: true })?;

@@ -3,6 +3,8 @@
 
 use std::io;
 
+use roost_machine::kv::Read;
+
 use super::rows::{remove_job, save_job};
 use super::{BATCH_SIZE, DATA_GROUP, JOBS, L0_GROUP, SNAPSHOT_SEGMENTS, SNAPSHOTS, TASKS, copy, lifecycle};
 use crate::pb::store::{self, RestoreStage};
@@ -46,11 +48,8 @@ pub(super) fn plan(ctx: &mut CommandContext<'_, '_>, mut job: store::RestoreJob)
     let from = (job.snapshot_id, group, job.after_segment.saturating_add(1));
     let to = (job.snapshot_id, group, i64::MAX);
     let keys = SNAPSHOT_SEGMENTS.keys(ctx.txn, &from, &to, test_scaled(BATCH_SIZE))?;
-    for chunk in keys.chunks(test_scaled(MAX_TASK_SEGMENTS)) {
-        let sources = chunk.iter().map(|(_, _, id)| *id).collect();
-        let id = id::alloc(ctx, 1)?;
-        let of_deletes = group == L0_GROUP;
-        let task = store::RestoreTask { id, of_deletes, sources, ..store::RestoreTask::default() };
+    for task in split_into_tasks(ctx.txn, &job, &keys)? {
+        let task = store::RestoreTask { id: id::alloc(ctx, 1)?, of_deletes: group == L0_GROUP, ..task };
         TASKS.put(ctx.txn, &(job.id, job.tasks), &task);
         job.tasks += 1;
     }
@@ -64,6 +63,28 @@ pub(super) fn plan(ctx: &mut CommandContext<'_, '_>, mut job: store::RestoreJob)
         _ => job.set_stage(RestoreStage::Copying),
     }
     Ok(save_job(ctx, &job)?)
+}
+
+/// A segment that must be trimmed gets its own task.
+fn split_into_tasks(
+    read: &dyn Read,
+    job: &store::RestoreJob,
+    keys: &[(i64, u8, i64)],
+) -> io::Result<Vec<store::RestoreTask>> {
+    let end_ts = SNAPSHOTS.require(read, &job.snapshot_id)?.moment.map(|moment| moment.end_ts);
+    let mut tasks = Vec::new();
+    let mut whole = Vec::new();
+    for key in keys {
+        match end_ts {
+            Some(end_ts) if SNAPSHOT_SEGMENTS.require(read, key)?.needs_trim => {
+                tasks.push(store::RestoreTask { sources: vec![key.2], end_ts, ..Default::default() });
+            }
+            _ => whole.push(key.2),
+        }
+    }
+    let to_task = |sources: &[i64]| store::RestoreTask { sources: sources.to_vec(), ..Default::default() };
+    tasks.extend(whole.chunks(test_scaled(MAX_TASK_SEGMENTS)).map(to_task));
+    Ok(tasks)
 }
 
 /// Moves the job to a stage that no longer reads the snapshot, and releases its pin.

@@ -29,6 +29,11 @@ impl store::CollectionSnapshot {
         self.state() == CollectionSnapshotState::Flushing
     }
 
+    /// Whether it has no name, and lives only for one restore.
+    pub fn is_hidden(&self) -> bool {
+        self.bundle.is_some() || self.moment.is_some()
+    }
+
     pub(crate) fn unread_key(&self) -> Option<(i64, i64)> {
         (self.is_reading() && self.bundle.is_none()).then_some((self.collection_id, self.id))
     }
@@ -50,7 +55,7 @@ impl store::CollectionSnapshot {
     }
 
     pub(crate) fn name_key(&self) -> Option<(i64, String)> {
-        let is_listed = self.state() != CollectionSnapshotState::Dropping && self.bundle.is_none();
+        let is_listed = self.state() != CollectionSnapshotState::Dropping && !self.is_hidden();
         is_listed.then(|| (self.collection_id, self.name.clone()))
     }
 

@@ -47,7 +47,7 @@ impl<'a> SnapshotView<'a> {
     pub fn ready(&self) -> io::Result<Vec<store::CollectionSnapshot>> {
         let mut ready = Vec::new();
         SNAPSHOTS
-            .for_each(self.read, &(), |_, row| ready.extend((row.is_ready() && row.bundle.is_none()).then_some(row)))?;
+            .for_each(self.read, &(), |_, row| ready.extend((row.is_ready() && !row.is_hidden()).then_some(row)))?;
         Ok(ready)
     }
 

@@ -11,6 +11,7 @@ use super::{COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, Discard
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection::undrop;
+use crate::state::data::history;
 use crate::state::data::segment;
 use crate::state::data::task::TaskView;
 use crate::state::engine::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS};
@@ -28,7 +29,7 @@ pub struct DiscardRecords {
     pub segments: Vec<i64>,
     /// Pairs of segment id and index id.
     pub indexes: Vec<(i64, i64)>,
-    /// Segments are kept for this time after they were dropped.
+    /// Segments are kept for this time after they were dropped, unless their database has its own window.
     pub drop_tolerance_ms: u64,
 }
 
@@ -65,7 +66,8 @@ impl fmt::Display for DiscardRecords {
 impl DiscardRecords {
     fn discard_segment(&self, ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<bool> {
         let Some(row) = SEGMENTS.get(ctx.txn, &id)? else { return Ok(false) };
-        if !is_segment_unused(ctx.txn, &row, self.drop_tolerance_ms, ctx.now_ms, &|_| false)?
+        let window_ms = history::HistoryView::new(ctx.txn).window_ms(row.collection_id, self.drop_tolerance_ms)?;
+        if !is_segment_unused(ctx.txn, &row, window_ms, ctx.now_ms, &|_| false)?
             || pause::is_paused(ctx.txn, row.collection_id, ctx.now_ms)?
         {
             return Ok(false);
@@ -78,6 +80,7 @@ impl DiscardRecords {
         for index in &indexes {
             SEGMENT_INDEXES.delete(ctx.txn, &(id, index.index_id));
         }
+        history::on_discarded(ctx, &row)?;
         segment::remove(ctx.txn, &row)?;
         COLLECTION_DISCARDED.put(ctx.txn, &(row.collection_id, row.partition_id, id), &store::Present {});
         let event = Event::SegmentsChanged { collection_id: row.collection_id };

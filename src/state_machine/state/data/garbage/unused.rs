@@ -23,11 +23,11 @@ use crate::state::engine::tables::{
 pub(super) fn is_segment_unused(
     read: &dyn Read,
     row: &store::Segment,
-    drop_tolerance_ms: u64,
+    window_ms: u64,
     now_ms: u64,
     is_discarded: &dyn Fn(i64) -> bool,
 ) -> io::Result<bool> {
-    let is_recent = now_ms.saturating_sub(row.dropped_at_ms) < drop_tolerance_ms;
+    let is_recent = now_ms.saturating_sub(row.dropped_at_ms) < window_ms;
     if row.state() != SegmentState::Dropped || row.importing || is_recent {
         return Ok(false);
     }

@@ -1,7 +1,8 @@
 //! Read-only queries about garbage collection (GC). GC discards a segment's or index's metadata record, deletes its
 //! files, and then purges the record. A hold blocks deletions until an operator has reviewed a dry run.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use roost_machine::kv::Read;
@@ -15,6 +16,7 @@ use super::{
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::catalog::vector::vector_fields;
+use crate::state::data::history::HistoryView;
 use crate::state::engine::clock;
 use crate::state::engine::tables::{
     CHECKPOINTS, COLLECTION_SEGMENTS, COLLECTIONS, INDEXES, LOADS, SEGMENT_INDEXES, SEGMENTS,
@@ -128,10 +130,15 @@ impl<'a> GarbageView<'a> {
         let mut unused = Vec::new();
         let page = SEGMENTS.page(self.read, &(), after.as_ref(), limit)?;
         let last = page.last().map(|(id, _)| *id);
-        for (id, row) in page {
-            if row.state() == SegmentState::Dropped
-                && is_segment_unused(self.read, &row, drop_tolerance_ms, now_ms, &|id| discarded.contains(&id))?
-            {
+        let mut windows = BTreeMap::new();
+        for (id, row) in page.into_iter().filter(|(_, row)| row.state() == SegmentState::Dropped) {
+            let window_ms = match windows.entry(row.collection_id) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(new) => {
+                    *new.insert(HistoryView::new(self.read).window_ms(row.collection_id, drop_tolerance_ms)?)
+                }
+            };
+            if is_segment_unused(self.read, &row, window_ms, now_ms, &|id| discarded.contains(&id))? {
                 discarded.insert(id);
                 unused.push(row);
             }

@@ -13,6 +13,7 @@ use super::{ImportOutcome, end};
 use crate::pb::common::SegmentLevel;
 use crate::pb::store::{self, ImportStage};
 use crate::state::catalog::collection;
+use crate::state::data::history;
 use crate::state::data::{collection_snapshot, segment};
 use crate::state::streaming::broadcast::outbox;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
@@ -81,9 +82,11 @@ pub(crate) fn on_commit_acked(
         // Imported deletes keep their original timestamps.
         let ts = timestamps.get(row.vchannel.as_str()).filter(|_| row.level() != SegmentLevel::L0);
         let commit_ts = ts.map_or(0, |ts| job.data_ts.max(*ts));
+        let row = history::joined(ctx, row);
         segment::write(ctx.txn, &store::Segment { importing: false, awaits_commit: false, commit_ts, ..row })?;
     }
     for row in segments.replaced {
+        let row = history::joined(ctx, row);
         segment::write(ctx.txn, &store::Segment { importing: false, awaits_commit: false, ..row })?;
     }
     collection_snapshot::on_rows_changed(ctx.txn, job.collection_id, timestamps.values().max().copied())?;

@@ -12,6 +12,7 @@ use super::two_phase::set_uncommitted;
 use super::{ImportReply, end};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, ImportStage};
+use crate::state::data::history;
 use crate::state::data::segment;
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::{COLLECTIONS, TRUNCATIONS};
@@ -66,6 +67,7 @@ impl Apply for CompleteImport {
             return Ok(CompleteOutcome::Done);
         }
         for row in segments.live.into_iter().chain(segments.replaced) {
+            let row = history::joined(ctx, row);
             segment::write(ctx.txn, &store::Segment { importing: false, ..row })?;
         }
         ctx.events.push(Event::SegmentsChanged { collection_id: job.collection_id });

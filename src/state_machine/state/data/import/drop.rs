@@ -8,6 +8,7 @@ use super::tables::{IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{BatchOutcome, IMPORT_SEGMENT_BATCH};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, ImportStage};
+use crate::state::data::history;
 use crate::state::data::segment;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
@@ -69,7 +70,7 @@ impl fmt::Display for DropImport {
 
 /// Drops a segment that was never visible.
 fn drop_hidden(ctx: &mut CommandContext<'_, '_>, row: store::Segment) -> Result<(), ApplyError> {
-    let row = store::Segment { importing: false, ..row };
+    let row = history::joined(ctx, store::Segment { importing: false, ..row });
     match row.state() {
         SegmentState::Dropped => segment::write(ctx.txn, &row)?,
         _ => segment::drop_segment(ctx, row)?,

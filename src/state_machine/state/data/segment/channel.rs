@@ -51,6 +51,16 @@ pub fn is_dropped(checkpoint: &MsgPosition) -> bool {
     checkpoint.timestamp == DROPPED_TS
 }
 
+/// Returns the timestamp up to which the files have all writes of the collection, if each vchannel has a checkpoint.
+pub fn saved_until_ts(read: &dyn Read, collection: &store::Collection) -> io::Result<Option<u64>> {
+    let mut checkpoints = Vec::with_capacity(collection.vchannels.len());
+    for vchannel in &collection.vchannels {
+        let position = CHECKPOINTS.get_or_default(read, vchannel)?.position;
+        checkpoints.push(position.filter(|position| !is_dropped(position)).map(|position| position.timestamp));
+    }
+    Ok(checkpoints.into_iter().min().flatten())
+}
+
 /// Returns the collection of a vchannel `<pchannel>_<collection id>v<shard>`.
 pub fn collection_of(vchannel: &str) -> Option<i64> {
     let (_, suffix) = vchannel.rsplit_once('_')?;

@@ -29,7 +29,7 @@ mod sweep_partition;
 mod timestamps;
 
 pub use alloc::{AllocDetails, AllocSegment, AllocSegmentWithDetails};
-pub use channel::{collection_of, is_dropped};
+pub use channel::{collection_of, is_dropped, saved_until_ts};
 pub(crate) use channel::{delete_channel, init_checkpoint};
 pub use drop_channel::DropChannel;
 pub(crate) use drop_channel::drop_batch;

@@ -14,6 +14,7 @@ use super::{TaskReply, deletes, exclusion, replace, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
+use crate::state::data::history;
 use crate::state::data::segment;
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
@@ -151,6 +152,10 @@ fn add_deletes(
         }
         let is_live = |row: &store::Segment| row.state() == SegmentState::Flushed;
         let Some(target) = SEGMENTS.get(ctx.txn, segment_id)?.filter(is_live) else { continue };
+        // That of a V3 segment was recorded before its manifest changed.
+        if !target.is_v3() {
+            history::before_deletes_added(ctx, &target)?;
+        }
         let mut stored = SEGMENT_FILES.get_or_default(ctx.txn, segment_id)?;
         for group in decode(files)?.deltalogs {
             match stored.deltalogs.iter_mut().find(|old| old.field_id == group.field_id) {

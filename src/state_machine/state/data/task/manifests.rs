@@ -10,6 +10,7 @@ use super::output::TaskOutput;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::CommandContext;
+use crate::state::data::history;
 use crate::state::data::segment;
 use crate::state::engine::tables::SEGMENTS;
 
@@ -38,9 +39,14 @@ pub(super) fn swap_all(
         let is_live_v3 = |row: &store::Segment| row.is_v3() && row.state() == SegmentState::Flushed;
         let Some(row) = SEGMENTS.get(ctx.txn, &id)?.filter(is_live_v3) else { continue };
         let Some(update) = updates.get(&id).filter(|update| update.base == row.manifest_path) else { return Ok(false) };
-        rows.push(store::Segment { manifest_path: update.new.clone(), ..row });
+        rows.push((row, &update.new));
     }
-    rows.iter().try_for_each(|row| segment::write(ctx.txn, row))?;
+    for (row, new) in rows {
+        if matches!(output, TaskOutput::Deletes(_)) {
+            history::before_deletes_added(ctx, &row)?;
+        }
+        segment::write(ctx.txn, &store::Segment { manifest_path: new.clone(), ..row })?;
+    }
     Ok(true)
 }
 

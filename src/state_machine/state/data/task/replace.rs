@@ -8,6 +8,7 @@ use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, TaskKind};
+use crate::state::data::history;
 use crate::state::data::segment;
 use crate::state::engine::clock::LOGICAL_BITS;
 use crate::state::engine::tables::SEGMENTS;
@@ -96,6 +97,6 @@ fn write(ctx: &mut CommandContext<'_, '_>, new: store::Segment, content: &Sorted
         manifest_path: content.manifest_path.clone(),
         ..new
     };
-    let new = segment::save_files(ctx, new, &files)?;
+    let new = segment::save_files(ctx, history::joined(ctx, new), &files)?;
     enqueue_next(ctx, &new)
 }

@@ -5,6 +5,7 @@ mod catalog;
 mod cluster;
 mod collection_snapshots;
 mod data;
+mod history;
 mod picker;
 mod recording;
 mod resources_and_commits;
@@ -22,7 +23,7 @@ use crate::state::*;
 type Generator = fn(&mut Picker<'_>) -> Option<Command>;
 
 /// ((generator, mean burst length), weight). Bursts from one generator let long chains of commands complete.
-const GENERATORS: [((Generator, u32), u32); 21] = [
+const GENERATORS: [((Generator, u32), u32); 22] = [
     ((catalog::databases_and_collections, 5), 4),
     ((catalog::dropped_collections, 12), 2),
     ((catalog::parts, 5), 4),
@@ -44,6 +45,7 @@ const GENERATORS: [((Generator, u32), u32); 21] = [
     ((collection_snapshots::any, 14), 3),
     ((catalog::replacements, 6), 2),
     ((catalog::ceilings_and_overlaps, 3), 1),
+    ((history::any, 14), 2),
 ];
 
 /// Runs the commands of one seed. Returns the names of the accepted commands that changed their subsystem's rows.
@@ -106,7 +108,8 @@ const REQUIRED_COMMANDS: &str = "\
     begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator \
     close_collection cut_collection_snapshot replace_index advance_index_replacement \
     set_ceilings rotate_password end_password_overlap \
-    create_collection_snapshot drop_collection_snapshot restore_collection_snapshot finish_restore_task";
+    create_collection_snapshot drop_collection_snapshot restore_collection_snapshot finish_restore_task \
+    restore_moment prune_history";
 
 /// Runs seeds until all these commands have had an effect.
 #[test]

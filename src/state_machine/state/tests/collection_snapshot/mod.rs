@@ -4,6 +4,7 @@ mod bundles;
 mod cut;
 mod golden;
 mod lifecycle;
+mod moments;
 mod restores;
 
 use roost_machine::kv::Txn;

@@ -8,10 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::retain::data_rows;
 use super::{
-    DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, publish, remove, transition, unschedule,
+    DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, publish, remove, schedule, transition,
+    unschedule,
 };
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
+use crate::state::data::history;
 use crate::state::data::{segment, task};
 use crate::state::engine::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, test_scaled};
 use crate::state::engine::reply::CollectionErased;
@@ -24,7 +26,7 @@ use crate::state::{Apply, ApplyError, CommandContext, Flags, closing};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceDropped {
     pub collection_id: i64,
-    /// How long a dropped collection without segments is retained.
+    /// How long a dropped collection without segments is retained, unless its database has a longer window.
     pub drop_tolerance_ms: u64,
     pub limits: DdlLimits,
 }
@@ -56,7 +58,8 @@ fn purge(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()>
     let segments_left = delete_batch(txn, &KEPT_SEGMENTS, row.id)?;
     let partitions_left = delete_batch(txn, &KEPT_PARTITIONS, row.id)?;
     let indexes_left = delete_batch(txn, &KEPT_INDEXES, row.id)?;
-    if !segments_left && !partitions_left && !indexes_left {
+    let history_left = history::purge_batch(txn, row.id)?;
+    if !segments_left && !partitions_left && !indexes_left && !history_left {
         DEFINITIONS.delete(txn, &row.id);
         remove(txn, &mut row)?;
     }
@@ -177,7 +180,14 @@ impl fmt::Display for AdvanceDropped {
 
 impl AdvanceDropped {
     fn expire(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> io::Result<()> {
-        if ctx.now_ms.saturating_sub(row.dropped_ms) < self.drop_tolerance_ms {
+        let age_ms = ctx.now_ms.saturating_sub(row.dropped_ms);
+        if age_ms < self.drop_tolerance_ms {
+            return Ok(());
+        }
+        let window_ms = history::HistoryView::new(ctx.txn).window_ms(row.id, self.drop_tolerance_ms)?;
+        if age_ms < window_ms {
+            let since_ms = row.dropped_ms.saturating_add(window_ms - self.drop_tolerance_ms);
+            schedule(ctx.txn, &mut row, since_ms);
             return Ok(());
         }
         if row.segments == 0 && !closing::is_closing(ctx.txn, row.id)? {

@@ -15,11 +15,12 @@ mod view;
 
 use std::io;
 
-use roost_machine::kv::Txn;
+use roost_machine::kv::{Read, Txn};
 
 use crate::pb::store::{self, DroppedState};
 use crate::state::engine::table::Table;
 use crate::state::engine::wording;
+use crate::state::{View, closing};
 
 pub use advance::AdvanceDropped;
 pub use begin::UndropCollection;
@@ -48,9 +49,14 @@ const DUE_NOW: u64 = 0;
 
 /// Writes the row in a new state, and schedules the leader's next step.
 fn transition(txn: &mut Txn<'_>, row: &mut store::DroppedCollection, state: DroppedState) {
-    unschedule(txn, row);
     let since_ms = if state == DroppedState::Kept { row.dropped_ms } else { DUE_NOW };
     row.set_state(state);
+    schedule(txn, row, since_ms);
+}
+
+/// Writes the row. Its next step is due when the drop tolerance has passed since `since_ms`.
+fn schedule(txn: &mut Txn<'_>, row: &mut store::DroppedCollection, since_ms: u64) {
+    unschedule(txn, row);
     row.due_since_ms = Some(since_ms);
     DUE.put(txn, &(since_ms, row.id), &store::Present {});
     DROPPED.put(txn, &row.id, row);
@@ -72,5 +78,12 @@ impl store::DroppedCollection {
     /// Whether an undrop is running or being rolled back, so that segments may be live without their collection.
     pub fn is_undropping(&self) -> bool {
         matches!(self.state(), DroppedState::Returning | DroppedState::Leaving)
+    }
+
+    /// Returns the timestamp after which the drop may have lost writes, if any. Without a WAL there were none, and a
+    /// drop that is still closing may yet save them.
+    pub(crate) fn lost_after_ts(&self, read: &dyn Read) -> io::Result<Option<u64>> {
+        let may_lack = !self.is_complete && View::new(read).streaming()?.ever_enabled;
+        Ok((may_lack && !closing::is_closing(read, self.id)?).then(|| self.saved_until_ts.unwrap_or(0)))
     }
 }

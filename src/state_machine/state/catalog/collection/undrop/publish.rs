@@ -8,6 +8,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection::{creator, resolve, revision};
 use crate::state::catalog::{channel, database, file_resource, partition, totals};
+use crate::state::data::history;
 use crate::state::engine::limits::{DdlLimits, MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
 use crate::state::streaming::{broadcast, quarantine};
@@ -50,6 +51,7 @@ pub(super) fn publish(
     database_id: i64,
 ) -> Result<(), ApplyError> {
     let collection_id = row.id;
+    history::on_undropped(ctx, row, &collection)?;
     let name = row.new_name.clone();
     let mut schema = collection.decoded_schema()?;
     // A resource may have been removed since the drop, and added again under another id.

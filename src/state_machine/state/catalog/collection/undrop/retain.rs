@@ -9,11 +9,11 @@ use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, 
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
-use crate::state::CommandContext;
-use crate::state::data::segment::is_dropped;
-use crate::state::engine::tables::{CHECKPOINTS, SEGMENT_SWEEPS, TRUNCATIONS};
+use crate::state::data::segment::saved_until_ts;
+use crate::state::engine::tables::{DATABASES, SEGMENT_SWEEPS, TRUNCATIONS};
 use crate::state::streaming::broadcast::BroadcastView;
 use crate::state::streaming::replayed_drop;
+use crate::state::{Ceiling, CommandContext};
 
 const TS_BEFORE_ALL_ROWS: u64 = 1;
 
@@ -35,6 +35,7 @@ pub(crate) fn retain_collection(
         name: collection.name.clone(),
         dropped_ms: ctx.now_ms,
         truncated_ts: pending_truncation_ts(ctx, collection)?,
+        window_ms: DATABASES.get_or_default(ctx.txn, &collection.database_id)?.ceiling(Ceiling::History),
         ..store::DroppedCollection::default()
     };
     transition(ctx.txn, &mut row, DroppedState::Kept);
@@ -49,13 +50,8 @@ pub(crate) fn record_last_writes(
     is_complete: bool,
 ) -> io::Result<()> {
     let Some(mut row) = get_if_retaining(txn, collection.id)? else { return Ok(()) };
-    let mut checkpoints = Vec::with_capacity(collection.vchannels.len());
-    for vchannel in &collection.vchannels {
-        let position = CHECKPOINTS.get_or_default(txn, vchannel)?.position;
-        checkpoints.push(position.filter(|position| !is_dropped(position)).map(|position| position.timestamp));
-    }
     row.is_complete = is_complete;
-    row.saved_until_ts = checkpoints.into_iter().min().flatten();
+    row.saved_until_ts = saved_until_ts(txn, collection)?;
     transition(txn, &mut row, DroppedState::Kept);
     Ok(())
 }
