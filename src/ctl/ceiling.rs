@@ -13,12 +13,24 @@ use super::context::Context;
 use super::exit::CtlError;
 use super::option;
 use super::output::{Report, or_dash, table, warn};
+use super::time::{format_span, parse_span_ms};
 
 const JSON_HELP: &str = "\
 JSON: {\"databases\": [{\"database\", \"resource_groups\": [name], \"limits\": [{\"name\", \"ceiling\": or null,
-  \"effective\": what holds, with settings and properties, or null, \"used\": null for a rate}]}]}; sizes are bytes";
-const NAMES: [&str; 9] =
-    ["insert", "delete", "search", "query", "ddl", "disk", "memory", "collections", Ceiling::RESOURCE_GROUPS];
+  \"effective\": what holds, with settings and properties, or null, \"used\": null for a rate}]}]}
+Sizes are bytes, and the history is in milliseconds.";
+const NAMES: [&str; 10] = [
+    "insert",
+    "delete",
+    "search",
+    "query",
+    "ddl",
+    "disk",
+    "memory",
+    "collections",
+    "history",
+    Ceiling::RESOURCE_GROUPS,
+];
 const SIZE_UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
 #[derive(Debug, Subcommand)]
@@ -69,6 +81,9 @@ pub struct Ceilings {
     /// Number of collections
     #[arg(long, value_name = "N")]
     collections: Option<u64>,
+    /// How far back its collections can be restored or undropped, such as 7d; their old files stay that long
+    #[arg(long, value_name = "TIME", value_parser = parse_span_ms)]
+    history: Option<u64>,
     /// The only groups that it may use, and that only databases which list them may use; replicas move
     #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
     resource_groups: Vec<String>,
@@ -76,8 +91,9 @@ pub struct Ceilings {
 
 impl Ceilings {
     fn into_request(self, database: String) -> SetCeilingsRequest {
-        let Ceilings { insert, delete, search, query, ddl, disk, memory, collections, resource_groups } = self;
-        let amounts = Ceiling::ALL.into_iter().zip([insert, delete, search, query, ddl, disk, memory, collections]);
+        let Ceilings { insert, delete, search, query, ddl, disk, memory, collections, history, resource_groups } = self;
+        let amounts = [insert, delete, search, query, ddl, disk, memory, collections, history];
+        let amounts = Ceiling::ALL.into_iter().zip(amounts);
         let set = amounts.filter_map(|(ceiling, amount)| Some((ceiling.name().to_owned(), amount?))).collect();
         SetCeilingsRequest { database, set, unset: Vec::new(), resource_groups }
     }
@@ -118,6 +134,7 @@ fn format_amount(name: &str, amount: f64) -> String {
         Some(Ceiling::Insert | Ceiling::Delete) => format!("{}/s", format_size(amount)),
         Some(Ceiling::Search | Ceiling::Query | Ceiling::Ddl) => format!("{amount}/s"),
         Some(Ceiling::Disk | Ceiling::Memory) => format_size(amount),
+        Some(Ceiling::History) => format_span(amount as u64),
         Some(Ceiling::Collections) | None => amount.to_string(),
     }
 }
@@ -145,9 +162,10 @@ mod tests {
 
     #[test]
     fn every_ceiling_has_a_name_and_a_unit() {
-        assert_eq!(NAMES[..8], Ceiling::ALL.map(Ceiling::name));
+        assert_eq!(NAMES[..9], Ceiling::ALL.map(Ceiling::name));
         let shown = [("insert", 1536.0), ("search", 0.5), ("disk", 1023.0), ("memory", 2_f64.powi(30))];
         let shown = shown.map(|(name, amount)| format_amount(name, amount));
         assert_eq!(shown, ["1.5 KiB/s", "0.5/s", "1023 B", "1 GiB"]);
+        assert_eq!(format_amount("history", 604_800e3), "7d");
     }
 }

@@ -45,10 +45,12 @@ The target must lie in the cluster's own bucket, or in object_storage.snapshot_l
 JSON: {\"job\"}";
 const JOBS_JSON: &str = "\
 JSON: {\"jobs\": [{\"id\", \"snapshot\", \"database\", \"collection\", \"state\", \"reason\": or null, \"segments\",
-  \"copied_segments\", \"created_ms\", \"ended_ms\": or null}], \"next\": value for --after, or null at the end,
+  \"copied_segments\", \"created_ms\", \"ended_ms\": or null, \"at_ms\": or null}],
+  \"next\": value for --after, or null at the end,
   \"exports\": [{\"id\", \"snapshot\", \"database\", \"collection\", \"state\", \"reason\": or null, \"metadata_uri\",
   \"files\", \"copied_files\", \"created_ms\", \"ended_ms\": or null}]}
-The state is reading, planning, copying, revealing, undoing, completed or failed. A restore names its new collection.";
+The state is reading, planning, copying, revealing, undoing, completed or failed. A restore names its new collection.
+One of `collection restore` has its moment in at_ms, and its source as the snapshot.";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -135,12 +137,12 @@ impl From<SnapshotArgs> for SnapshotName {
 type Client = CollectionSnapshotsClient<AuthChannel>;
 
 #[derive(Clone, Copy)]
-enum Route {
+pub enum Route {
     AnyNode,
     Leader,
 }
 
-async fn call<Q, A, F>(
+pub async fn call<Q, A, F>(
     ctx: &Context,
     route: Route,
     message: Q,
@@ -316,6 +318,7 @@ impl Report for ListRestoreJobsResponse {
             vec![
                 job.id.to_string(),
                 one_line(&job.snapshot),
+                time_or_dash(job.at_ms),
                 QualifiedName::new(&job.database, &job.collection).to_string(),
                 job.state.clone(),
                 format!("{} of {}", job.copied_segments, job.segments),
@@ -323,7 +326,7 @@ impl Report for ListRestoreJobsResponse {
                 text_or_dash(&job.reason),
             ]
         };
-        let header = ["ID", "SNAPSHOT", "INTO", "STATE", "SEGMENTS", "CREATED", "REASON"];
+        let header = ["ID", "SOURCE", "MOMENT", "INTO", "STATE", "SEGMENTS", "CREATED", "REASON"];
         let restores = with_page_hint(table(&header, self.jobs.iter().map(row)), &self.next);
         if self.exports.is_empty() {
             return restores;

@@ -67,6 +67,7 @@ mod stderr;
 mod storage;
 mod task;
 mod terminal;
+mod time;
 mod tls;
 mod tso;
 mod undrop;

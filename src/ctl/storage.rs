@@ -9,17 +9,31 @@ use super::data::format_time;
 use super::exit::{CtlError, one_line};
 use super::option;
 use super::output::{Report, or_dash, table};
+use super::time::format_span;
 
 const LIST_JSON: &str = "\
 JSON: {\"counted_ms\": null while a new leader counts, \"matched\": count, \"total\": {\"collections\", \"rows\",
-  \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\", \"snapshot_bytes\"},
+  \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\", \"snapshot_bytes\", \"history_bytes\"},
   \"collections\": [{\"database\", \"collection\", \"id\", \"dropped\", \"load_percent\": or null, \"rows\",
   \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\", \"garbage_due_ms\": or null,
   \"garbage_waits_for\": or null, \"snapshot_bytes\", \"aliases\": [name], \"unloaded_partitions\": count, \"idle\",
-  \"kept\": {\"dropped_ms\", \"rows\", \"segments\"} for an undrop, or null}]}
-The bytes of snapshots are those of dropped segments and indexes that stay only for them.";
-const HEADER: [&str; 10] =
-    ["DATABASE", "COLLECTION", "LOADED", "ROWS", "SEGMENTS", "DATA", "INDEXES", "SNAPSHOTS", "GARBAGE", "DUE"];
+  \"kept\": {\"dropped_ms\", \"rows\", \"segments\"} for an undrop, or null, \"history_bytes\", \"window_ms\"}]}
+The bytes of snapshots are those of dropped segments and indexes that stay only for them.
+The history is the part of the garbage that is kept for `collection restore` and `collection undrop`.";
+const HEADER: [&str; 12] = [
+    "DATABASE",
+    "COLLECTION",
+    "LOADED",
+    "ROWS",
+    "SEGMENTS",
+    "DATA",
+    "INDEXES",
+    "SNAPSHOTS",
+    "GARBAGE",
+    "HISTORY",
+    "WINDOW",
+    "DUE",
+];
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -81,6 +95,8 @@ fn row(usage: &CollectionStorage) -> Vec<String> {
         format_size(usage.index_bytes),
         format_size(usage.snapshot_bytes),
         format_size(usage.garbage_bytes),
+        format_size(usage.history_bytes),
+        format_span(usage.window_ms),
         or_dash(waits.or(usage.garbage_due_ms.map(format_time))),
     ]
 }
@@ -98,6 +114,8 @@ impl Report for ListStorageResponse {
                 "{count} of {matched} shown; in all {rows} rows, {data} data, {indexes} indexes, {garbage} garbage"
             ),
         ];
+        let size = (total.history_bytes > 0).then(|| format_size(total.history_bytes));
+        lines.extend(size.map(|size| format!("{size} of the garbage are history; see `roostctl collection history`")));
         let size = (total.snapshot_bytes > 0).then(|| format_size(total.snapshot_bytes));
         lines.extend(size.map(|size| format!("{size} stay for snapshots; see `roostctl collection-snapshot list`")));
         lines.extend(self.counted_ms.is_none().then(|| "the leader is still counting indexes and garbage".to_owned()));

@@ -6,6 +6,7 @@ mod access;
 mod backup;
 mod broadcast;
 mod cli;
+mod cli_history;
 mod cli_outage;
 mod cli_scripts;
 mod cluster;

@@ -1,7 +1,10 @@
-//! `roostctl collection list|describe|create|alter|drop`. The commands for dropped collections are in `undrop`.
+//! `roostctl collection list|describe|create|alter|drop`. The ways back are in `history`, `restore` and `undrop`.
 
 mod create;
+mod history;
+mod preview;
 mod report;
+mod restore;
 
 use clap::{ArgGroup, Subcommand};
 use roost_state_machine::error::Cause;
@@ -100,6 +103,12 @@ pub enum Command {
     /// Bring a dropped collection back with its rows and its indexes
     #[command(after_help = undrop::UNDROP_HELP)]
     Undrop(undrop::UndropArgs),
+    /// Show a collection's deletes and other changes, with the moments to which it can be restored
+    #[command(after_help = history::HELP)]
+    History(history::HistoryArgs),
+    /// Restore a collection as it was at a moment, into a new collection, and wait for that
+    #[command(after_help = restore::HELP)]
+    Restore(restore::RestoreArgs),
 }
 
 /// The condition for a change.
@@ -136,6 +145,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::Drop { name, scope, condition } => drop(ctx, &scope.db, &name, condition.if_revision).await,
         Command::Dropped { scope } => undrop::list(ctx, scope.db).await,
         Command::Undrop(args) => undrop::undrop(ctx, args).await,
+        Command::History(args) => history::run(ctx, args).await,
+        Command::Restore(args) => restore::run(ctx, args).await,
     }
 }
 

@@ -6,7 +6,6 @@ use std::io::{self, BufReader};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use roost_config::ObjectStoreConfig;
 use roost_raft::kv::{Batch, MemTables, Space};
 use roost_raft::snapshot::SnapshotReader;
 use roost_state_machine::state::View;
@@ -17,9 +16,7 @@ use crate::data::format_time;
 /// Returns the expiry time in Unix milliseconds, or `None` if the file cannot be read.
 pub fn complete_until_ms(file: &Path) -> Option<u64> {
     let rows = read_leading_rows(file).ok()?;
-    // Snapshots from older versions do not record the drop tolerance.
-    let default_ms = ObjectStoreConfig::default().gc_drop_tolerance_ms;
-    let tolerance_ms = backup::registry(&rows).ok()?.drop_tolerance_ms.unwrap_or(default_ms);
+    let tolerance_ms = backup::registry(&rows).ok()?.shortest_window_ms();
     Some(View::new(&rows).clock_ms().ok()?.saturating_add(tolerance_ms))
 }
 

@@ -28,7 +28,7 @@ use super::view::hex;
 const SAVE_JSON: &str = "\
 The data is written to FILE.partial, which is renamed to FILE once it is complete, verified and synced. --timeout limits
 each wait for the node, not the whole transfer. Unlike a backup, a snapshot keeps no files in the object store: it is
-complete only for object_storage.gc_drop_tolerance_ms.
+complete only for object_storage.gc_drop_tolerance_ms, or for a database's shorter history.
 JSON: {\"file\", \"bytes\", \"blake3\", \"node_id\", \"cluster_id\", \"index\", \"term\", \"state_hash\",
        \"complete_until_ms\", \"may_be_stale\": bool}";
 const RESTORE_JSON: &str = "\
