@@ -152,7 +152,7 @@ fn a_segment_explains_itself_until_it_is_replaced() {
     let new = task + 1;
     let expected = [
         format!("visible: it was dropped, because its rows are now in: {new}"),
-        "deleted: dropped segments are kept for some time, this one for 180 more minutes".to_owned(),
+        "deleted: dropped segments are kept for some time, this one for 1440 more minutes".to_owned(),
     ];
     assert_eq!(site.causes(5000), expected);
     let expected = [

@@ -8,6 +8,7 @@ use roost_machine::machine::{ApplyContext, Machine};
 use super::golden;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store;
+use crate::state::data::history::TIMELINE;
 use crate::state::data::segment;
 use crate::state::engine::codec;
 use crate::state::engine::disarm::DisarmAlarm;
@@ -142,7 +143,7 @@ fn the_checks_notice_the_loss_of_any_row_of_a_collection() {
     whole.run(Command::CreateCollection(create_collection("", "a")));
     whole.run(create_alias("", "b", "a"));
     assert_eq!(check::run(&whole.tables, &|| false).unwrap().findings, []);
-    let unrelated = [CLOCK.tag(), ID_COUNTER.tag()];
+    let unrelated = [CLOCK.tag(), ID_COUNTER.tag(), TIMELINE.tag()];
     for key in whole.rows().into_keys().filter(|key| !unrelated.contains(&key[0])) {
         let mut world = whole.clone();
         edit(&mut world, |txn| txn.delete(Space::STATE, key.clone()));
