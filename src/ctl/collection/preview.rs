@@ -53,7 +53,8 @@ impl Report for Preview {
             ("fields", text_or_dash(&self.fields.join(", "))),
             ("partitions", text_or_dash(&self.partitions.join(", "))),
             ("indexes", text_or_dash(&self.indexes.join(", "))),
-            ("rows", format!("at most {}, before at most {} deletes", self.rows, self.deletes)),
+            ("rows", format!("at most {}, with the deleted ones", self.rows)),
+            ("deletes", format!("at most {}", self.deletes)),
             ("segments", format!("{}, with {}", self.segments, format_size(self.bytes))),
         ]);
         if self.undone.is_empty() {
