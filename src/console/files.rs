@@ -37,6 +37,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/collection.js",
     "pages/collections.js",
     "pages/events.js",
+    "pages/history.js",
     "pages/load.js",
     "pages/map.js",
     "pages/nodes.js",

@@ -108,7 +108,7 @@ def test_settings_have_meanings_and_their_events_values(tab: Page, cluster: Watc
                           ("tso.window_ms", "from 3000 to 4000 after a restart")]:
             expect(rows.filter(has_text=f"Setting {key} set").first).to_contain_text(text)
         visit(tab, "settings?all=yes")
-        for key, text in [("gc_drop_tolerance_ms", "dropped segments are kept.*3 h"),
+        for key, text in [("gc_drop_tolerance_ms", "dropped segments are kept.*1 d"),
                           ("kafka.saslPassword", "secret"),
                           ("compaction.level0_max_bytes", "compaction of deletes.*64 MiB")]:
             expect(rows.filter(has_text=key)).to_contain_text(re.compile(text))

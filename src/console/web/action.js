@@ -13,6 +13,7 @@ import { commandLine, notice } from "./widgets.js";
  * @property {Command | ((...texts: string[]) => Command)} command A function gets the texts of `fields`.
  * @property {{label: string, value: string, placeholder?: string}[]} [fields]
  * @property {{option: string, label: string}} [consent] Replaces the button once a refusal has asked for this switch.
+ * @property {{label: string, role: Role}} [afterPreview] The button and its role once `--dry-run` has run.
  * @property {() => void} [onDone] Runs after a success.
  * @property {Role} [role] The role that the node requires; default: operator.
  * @property {boolean} [isGrave] The action makes calls fail or deletes data.
@@ -31,11 +32,16 @@ export function closeConfirmations() {
   for (const dialog of document.querySelectorAll("dialog")) dialog.close();
 }
 
+/** Returns why the visitor cannot do it, if so. @param {Role} needed */
+function obstacle(needed) {
+  return ROLES.indexOf(role) < ROLES.indexOf(needed) && `This needs the role ${needed}`;
+}
+
 /** @param {string} label @param {Action} action */
 export function button(label, action) {
-  const needed = action.role ?? "operator";
-  const disabled = ROLES.indexOf(role) < ROLES.indexOf(needed);
-  const title = disabled ? `This needs the role ${needed}` : action.question;
+  const lack = obstacle(action.role ?? "operator");
+  const disabled = Boolean(lack);
+  const title = lack || action.question;
   const onclick = () => new Confirmation(label, action).show();
   return h("button", { type: "button", disabled, title, "data-key": action.question, onclick }, label);
 }
@@ -48,6 +54,8 @@ class Confirmation {
   outcome = { error: null, notes: [], texts: [] };
   /** @type {Record<string, boolean>} */
   consents = {};
+  /** Whether the outcome is the preview of the present texts. */
+  isPreviewed = false;
 
   /** @param {string} label @param {Action} action */
   constructor(label, action) {
@@ -63,10 +71,14 @@ class Confirmation {
     this.dialog.showModal();
   }
 
+  needsPreview() {
+    return Boolean(this.action.afterPreview) && !this.isPreviewed;
+  }
+
   command() {
     const { command } = this.action;
     const line = typeof command === "function" ? command(...this.texts) : command;
-    return { ...line, options: { ...line.options, ...this.consents } };
+    return { ...line, options: { ...line.options, ...(this.needsPreview() && { "dry-run": true }), ...this.consents } };
   }
 
   offerConsent() {
@@ -84,7 +96,8 @@ class Confirmation {
     this.draw();
     const unknown = (/** @type {Error} */ error) => ({ error: error.message, notes: [], texts: [] });
     this.outcome = await execute(this.command()).catch(unknown);
-    this.stage = this.outcome.error ? "asking" : "done";
+    this.stage = this.outcome.error || this.needsPreview() ? "asking" : "done";
+    this.isPreviewed = Boolean(this.action.afterPreview) && !this.outcome.error;
     if (this.stage === "done") this.action.onDone?.();
     this.offerConsent();
     this.draw();
@@ -112,6 +125,8 @@ class Confirmation {
     return this.action.fields?.map(({ label, value, placeholder }, at) => {
       const oninput = (/** @type {Event} */ event) => {
         this.texts[at] = typed(event);
+        if (this.isPreviewed) this.outcome.texts = [];
+        this.isPreviewed = false;
         this.draw();
       };
       return h("label", {}, label, h("input", { value, placeholder, autofocus: at === 0, readonly, oninput }));
@@ -131,7 +146,10 @@ class Confirmation {
     // Enter alone must not change anything.
     const closing = { type: "button", autofocus: true, onclick: () => this.dialog.close() };
     const close = h("button", closing, this.stage === "asking" ? "Cancel" : "Close");
-    const run = this.stage !== "done" && h(`button.${style}`, { disabled: this.stage === "running" }, this.label);
-    return h("div.buttons", {}, close, run);
+    const { afterPreview } = this.action;
+    const label = this.needsPreview() ? "Preview" : (afterPreview?.label ?? this.label);
+    const lack = this.isPreviewed && afterPreview && obstacle(afterPreview.role);
+    const state = { disabled: this.stage === "running" || Boolean(lack), title: lack };
+    return h("div.buttons", {}, close, this.stage !== "done" && h(`button.${style}`, state, label));
   }
 }

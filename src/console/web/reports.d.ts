@@ -40,6 +40,7 @@ interface Reports {
   "channel list": { channels: Channel[] };
   "cluster status": { cluster_id: string; leader: number | null; term: number; nodes: Member[] };
   "collection describe": Collection;
+  "collection history": CollectionHistory;
   "collection-snapshot jobs": Page & { jobs: RestoreJob[] };
   "collection-snapshot list": Page & { snapshots: CollectionSnapshot[] };
   "config diff": { nodes: number[]; settings: Difference[] };
@@ -148,6 +149,7 @@ interface Amounts {
   index_bytes: number;
   garbage_bytes: number;
   snapshot_bytes: number;
+  history_bytes: number;
 }
 interface Stored extends Amounts {
   database: string;
@@ -161,6 +163,7 @@ interface Stored extends Amounts {
   kept: { dropped_ms: number; rows: number; segments: number } | null;
   garbage_due_ms: number | null;
   garbage_waits_for: string | null;
+  window_ms: number;
 }
 interface Collection {
   name: string;
@@ -264,8 +267,27 @@ interface CollectionSnapshot {
   bytes: number;
   pins: { id: Id }[];
 }
+interface CollectionHistory {
+  database: string;
+  collection: string;
+  collection_id: Id;
+  window_ms: number;
+  earliest_ms: number;
+  latest_ms: number;
+  saved_until_ms: number;
+  events: HistoryEvent[];
+}
+interface HistoryEvent {
+  kind: string;
+  from_ms: number;
+  until_ms: number;
+  before_ms: number | null;
+  rows: number;
+  detail: string | null;
+}
 interface RestoreJob {
   snapshot: string;
+  at_ms: number | null;
   database: string;
   collection: string;
   state: string;

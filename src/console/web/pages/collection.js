@@ -1,4 +1,4 @@
-// One collection: its map, indexes, segments, snapshots, schema and events.
+// One collection: its map, indexes, segments, history, snapshots, schema and events.
 
 import { button } from "../action.js";
 import { h } from "../dom.js";
@@ -21,6 +21,7 @@ import {
 } from "../widgets.js";
 import { loadState } from "./collections.js";
 import { timeline } from "./events.js";
+import { history } from "./history.js";
 import { describeLoad, isPartial, loadButton, releaseButton } from "./load.js";
 import { map, mapLegend } from "./map.js";
 import { snapshots } from "./snapshots.js";
@@ -50,6 +51,7 @@ export function collection(db, name) {
         when(indexes, (page) => indexTable(page.indexes)),
       ),
       card("Segments", when(segments, segmentTable)),
+      history(db, one.name),
       snapshots(db, one.name),
       sideBySide(card("Fields", fields(one)), card("Details", details(one))),
       card("Recent changes", changes(one.id)),

@@ -2,7 +2,7 @@
 
 import { button } from "../action.js";
 import { h } from "../dom.js";
-import { bytes, count, counted, qualified, sentence } from "../format.js";
+import { bytes, count, counted, date, qualified, sentence } from "../format.js";
 import { read } from "../live.js";
 import { filter } from "../route.js";
 import {
@@ -73,15 +73,20 @@ export function restores() {
   return card("Restores", when(page, restoreTable));
 }
 
+/** A job has no segments until it has planned them. @param {RestoreJob} job */
+function copiedShare(job) {
+  return job.segments ? job.copied_segments / job.segments : Number(job.state === "completed");
+}
+
 /** @param {Reports["collection-snapshot jobs"]} page */
-function restoreTable(page) {
+export function restoreTable(page) {
   /** @type {Record<string, Tone>} */
   const tones = { completed: "good", undoing: "bad", failed: "bad" };
-  const rows = table(page.jobs, "No snapshot is being restored.", [
-    ["Snapshot", (job) => h("b", {}, job.snapshot)],
-    ["Into", (job) => (job.state === "failed" ? qualified : collectionLink)(job.database, job.collection)],
+  const rows = table(page.jobs, "Nothing is being restored.", [
+    ["Source", (job) => [h("b", {}, job.snapshot), job.at_ms ? detail(`as of ${date(job.at_ms)}`) : null]],
+    ["Into", (job) => (job.state === "failed" ? qualified : collectionLink)(job.database, job.collection), "wide"],
     ["State", (job) => pill(tones[job.state] ?? "accent", sentence(job.state))],
-    ["Segments", (job) => progress(job.segments ? job.copied_segments / job.segments : 1)],
+    ["Segments", (job) => progress(copiedShare(job))],
     ["Since", (job) => moment(job.ended_ms ?? job.created_ms)],
     ["Last error", (job) => failure(job.reason) ?? "–", "wide"],
   ]);

@@ -3,7 +3,7 @@
 import { button } from "../action.js";
 import { now } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, count, counted, relative, sentence } from "../format.js";
+import { bytes, count, counted, duration, relative, sentence } from "../format.js";
 import { current, read } from "../live.js";
 import {
   bar,
@@ -43,7 +43,7 @@ export function storage() {
       ["Rows", total && bytes(total.data_bytes), total && counted(total.segments, "segment")],
       ["Indexes", total && bytes(total.index_bytes)],
       ["Snapshots", total && bytes(total.snapshot_bytes), "kept only for snapshots"],
-      ["Garbage", total && bytes(total.garbage_bytes), "dropped or compacted, and kept for now"],
+      ["Garbage", total && bytes(total.garbage_bytes), total && `${bytes(total.history_bytes)} of it kept as history`],
     ]),
     card("By collection", when(page, list), key, search("match", "Find by name")),
     card("Garbage collection", when(runs, garbage), collector && actions(collector)),
@@ -83,10 +83,15 @@ function list(page) {
     ["Collection", (one) => [nameOf(one), " ", one.dropped && dropState(one)]],
     ["Share", shares, "wide"],
     ["Size", (one) => bytes(storedBytes(one)), "number"],
-    ["Garbage", (one) => (one.garbage_bytes ? bytes(one.garbage_bytes) : "–"), "number"],
+    ["Garbage", (one) => (one.garbage_bytes ? [bytes(one.garbage_bytes), historyCost(one)] : "–"), "number"],
     ["Garbage goes", due],
   ]);
   return [rows, pager(PAGE_ROWS, page.matched)];
+}
+
+/** @param {Stored} one */
+function historyCost(one) {
+  return one.history_bytes > 0 && detail(`${bytes(one.history_bytes)} for ${duration(one.window_ms)} of history`);
 }
 
 /** @param {Stored} one */
