@@ -134,7 +134,8 @@ impl CopyTask<'_> {
     }
 
     async fn assign(&self, node: &DataNode, is_trim: bool) -> Result<SnapshotOutcome, CallError> {
-        let (job, task) = (self.job, self.number);
+        let job = self.job;
+        let task = self.number;
         let NodeSession { id: node, revision: node_revision } = node.session();
         if is_trim {
             self.ctx.leader.propose(AssignTrim { job, task, node, node_revision }).await

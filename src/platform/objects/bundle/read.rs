@@ -223,8 +223,13 @@ impl Converter<'_> {
         let builds = list(record, "index_files")?.iter().filter_map(|build| self.index(build).transpose());
         let indexes = builds.collect::<Result<_, _>>()?;
         self.names.retain(|derived, actual| derived != actual);
-        let (segment, files) = (Some(self.segment), Some(files));
-        Ok(store::SnapshotSegment { segment, files, indexes, moved_files: self.names, needs_trim: false })
+        Ok(store::SnapshotSegment {
+            segment: Some(self.segment),
+            files: Some(files),
+            indexes,
+            moved_files: self.names,
+            needs_trim: false,
+        })
     }
 
     fn add_name(&mut self, derived: String, path: &str) -> Result<(), String> {

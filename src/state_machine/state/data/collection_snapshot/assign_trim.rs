@@ -1,7 +1,7 @@
 //! Starts an attempt to trim a copied segment that also has writes from after the restored moment.
 //!
-//! The node reads the copy, not the source. It finds binlogs by listing their directory, and that of the source may have
-//! files of saves that have failed.
+//! The node reads the copy, not the source. It finds binlogs by listing their directory, and that of the source may
+//! have files of saves that have failed.
 
 use std::fmt;
 
@@ -91,5 +91,17 @@ impl store::RestoreTask {
     /// Whether a data node has yet to trim its copy. There is none if a client has dropped the partition.
     pub fn awaits_trim(&self) -> bool {
         self.end_ts != 0 && !self.copies.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let assign = AssignTrim { job: 1, task: 3, node: 2, node_revision: 4 };
+        assert_stored_as(assign, SnapshotOutcome::Done, ["011f1102030408", "012200"]);
     }
 }

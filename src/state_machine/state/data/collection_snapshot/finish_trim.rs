@@ -69,3 +69,16 @@ impl fmt::Display for FinishTrim {
         write!(f, "{} trimmed={}", self.finish, self.output.id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let output = WrittenSegment { id: 1, rows: 2, manifest_path: "m".into(), files: vec![9] };
+        let finish = FinishTrim { finish: FinishCopy { job: 1, task: 3, attempt: 2 }, output };
+        assert_stored_as(finish, SnapshotOutcome::Gone, ["011f120203040204016d0109", "012201"]);
+    }
+}

@@ -1,5 +1,5 @@
-//! Takes the hidden snapshot of a moment. Unlike `capture` it needs no copy-on-write, because later changes of a segment
-//! do not change what it was then. Only garbage collection can overtake it, which fails the restore.
+//! Takes the hidden snapshot of a moment. Unlike `capture` it needs no copy-on-write, because later changes of a
+//! segment do not change what it was then. Only garbage collection can overtake it, which fails the restore.
 
 use std::io;
 

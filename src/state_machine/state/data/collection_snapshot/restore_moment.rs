@@ -68,3 +68,33 @@ impl fmt::Display for RestoreMoment {
         write!(f, "restore collection={collection_id} at_ms={} as {database}.{}", self.at_ms, name::escape(new_name))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::DdlLimits;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let limits = DdlLimits {
+            max_databases: 8,
+            max_collections: 9,
+            max_collections_per_database: 10,
+            max_partitions: 11,
+            max_shards: 12,
+            max_general_capacity: 13,
+        };
+        let restore = RestoreSnapshot {
+            collection_id: 1,
+            name: String::new(),
+            database: "d".into(),
+            new_name: "n".into(),
+            ts: 7,
+            limits,
+        };
+        let command = Box::new(RestoreMoment { at_ms: 5, drop_tolerance_ms: 6, restore });
+        let created = CollectionCreated { collection_id: 100, existed: true };
+        assert_stored_as(command, created, ["011f10050602000164016e0708090a0b0c0d", "0105c801"]);
+    }
+}

@@ -54,3 +54,14 @@ impl fmt::Display for PruneHistory {
         write!(f, "prune history collections={:?}", self.collections)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        assert_stored_as(PruneHistory { collections: vec![1], drop_tolerance_ms: 5 }, Done, ["012201010205", "011b00"]);
+    }
+}

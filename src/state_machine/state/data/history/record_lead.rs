@@ -50,3 +50,14 @@ impl fmt::Display for RecordLead {
         write!(f, "record tso lead since_ms={} start_ms={}", self.since_ms, self.start_ms)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        assert_stored_as(RecordLead { since_ms: 1, start_ms: 2 }, Done, ["0122000102", "011b00"]);
+    }
+}

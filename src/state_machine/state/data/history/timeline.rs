@@ -88,7 +88,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_timestamp_belongs_to_the_moment_at_which_it_was_issued(ahead_ms in 1..4000_u64, at_ms in 0..12_000_u64) {
+        fn each_timestamp_belongs_to_the_moment_of_its_issue(ahead_ms in 1..4000_u64, at_ms in 0..12_000_u64) {
             let lead = store::TsoLead { since_ms: 5000, start_ms: 5000 + ahead_ms };
             let timeline = store::Timeline { since_ms: 0, leads: vec![lead] };
             let by_clock = at_ms << LOGICAL_BITS;

@@ -14,7 +14,7 @@ use crate::state::data::segment::saved_until_ts;
 use crate::state::engine::limits::{ERASE_BATCH, test_scaled};
 use crate::state::engine::tables::{COLLECTIONS, DATABASES};
 
-/// Beyond these the oldest versions go, so that a client's loop cannot fill the disks. A restore reads all in one entry.
+/// Beyond these the oldest versions go, or a client's loop could fill the disks. A restore reads all in one entry.
 const MAX_VERSIONS: u64 = 16_384;
 const MAX_BYTES: u64 = 16 << 20;
 

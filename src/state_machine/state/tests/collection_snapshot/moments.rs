@@ -315,20 +315,3 @@ fn too_many_changes_end_the_oldest_moments_and_the_last_drop_ends_all() {
     while fixture.at(2000, expire.clone()) == (Reply::CollectionErased { more: true }) {}
     assert_eq!([HISTORIES.tag(), VERSIONS.tag()].map(|tag| fixture.world.count(tag)), [0, 0]);
 }
-
-#[test]
-fn stored_bytes() {
-    let done = || crate::state::data::garbage::Done;
-    assert_stored_as(RecordLead { since_ms: 1, start_ms: 2 }, done(), ["0122000102", "011b00"]);
-    assert_stored_as(PruneHistory { collections: vec![1], drop_tolerance_ms: 5 }, done(), ["012201010205", "011b00"]);
-    let assign = AssignTrim { job: 1, task: 3, node: 2, node_revision: 4 };
-    assert_stored_as(assign, SnapshotOutcome::Done, ["011f1102030408", "012200"]);
-    let output = WrittenSegment { id: 1, rows: 2, manifest_path: "m".into(), files: vec![9] };
-    let finish = FinishTrim { finish: FinishCopy { job: 1, task: 3, attempt: 2 }, output };
-    assert_stored_as(finish, SnapshotOutcome::Gone, ["011f120203040204016d0109", "012201"]);
-    let restore = RestoreSnapshot { collection_id: 1, ts: 7, ..Fixture::new().restore_at(0, "n").restore };
-    let command: Command = Box::new(RestoreMoment { at_ms: 5, drop_tolerance_ms: 6, restore }).into();
-    // The remaining bytes are the limits, which the golden test of CreateCollection pins.
-    let bytes = crate::state::engine::codec::encode(&command).unwrap();
-    assert_eq!(bytes[..11], [1, 0x1f, 0x10, 5, 6, 2, 0, 0, 1, b'n', 7]);
-}
