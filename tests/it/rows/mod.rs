@@ -15,7 +15,7 @@
 //! - `upgrade`: mixed Milvus 2.6 and 3.0 nodes; `way_back`: indexes that prevent a rollback to 2.6;
 //! - `storage_v3`: deletes, statistics and TEXT files of segments with manifests;
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
-//! - `replace_index`: an index is replaced under searches;
+//! - `replace_index`: an index is replaced under searches; `moments`: restores to an earlier moment;
 //! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for;
 //! - `ceilings`: the groups, memory and disk of a database.
 
@@ -35,6 +35,7 @@ mod leader;
 mod life;
 mod loaded;
 mod manual;
+mod moments;
 mod operator;
 mod outdated;
 mod partitions;
