@@ -163,6 +163,28 @@ pub enum Defect {
     IneffectiveCommand,
 }
 
+/// An earlier moment of a collection, whose restore a user has requested.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Moment {
+    pub collection: Id,
+    pub at: Time,
+    /// A write that is called so much later may still count as before it.
+    pub timestamp_age: Duration,
+    pub requested: Time,
+}
+
+/// How the restore of a moment has ended.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Restore {
+    /// The new collection has or lacks these partitions and fields of the old one.
+    Completed {
+        collection: Id,
+        parts: Vec<(Object, bool)>,
+    },
+    Refused(String),
+    Failed(String),
+}
+
 /// What a user has learnt besides the answers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fact {
@@ -171,6 +193,7 @@ pub enum Fact {
         snapshot: Id,
         collection: Id,
     },
+    Moment(Moment, Restore),
     /// The user has accepted that the collection returns without its last writes.
     AcceptedLoss {
         collection: Id,

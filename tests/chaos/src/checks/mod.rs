@@ -2,6 +2,7 @@
 //! states what the manual lets a user expect. It reads only the history, and never calls the cluster.
 
 mod conditions;
+mod moments;
 mod order;
 mod progress;
 mod register;
@@ -75,6 +76,8 @@ pub struct Checks {
     numbers: BTreeMap<Sequence, Numbers>,
     watches: Watches,
     keeps_dropped: bool,
+    /// How far back a collection can be restored.
+    window: Duration,
 }
 
 impl Checks {
@@ -94,6 +97,7 @@ impl Checks {
             numbers: BTreeMap::new(),
             watches: Watches::default(),
             keeps_dropped: !setup.settings.contains_key(DROP_TOLERANCE),
+            window: moments::window(setup),
         }
     }
 
@@ -211,6 +215,7 @@ impl Checks {
             Fact::Copied { snapshot, collection } => {
                 self.collections.extend(self.snapshots.get(&snapshot).map(|rows| (collection, Rows::copy_of(rows))));
             }
+            Fact::Moment(moment, outcome) => return self.restored_moment(&moment, outcome),
             Fact::AcceptedLoss { collection } => self.rows(collection).doubt(),
             Fact::GaveUp { goal, since, reason } => {
                 return require(PROGRESS, self.may_fail(&goal, since), || format!("{goal:?} has failed: {reason}"));
@@ -245,13 +250,18 @@ impl Checks {
     /// Whether Roost may give up a job: after a trouble, after its clocks were wrong, or because its user has removed
     /// what it was about.
     fn may_fail(&mut self, goal: &Goal, since: Time) -> bool {
-        let shifts_time = |trouble: &Trouble| [Kind::ClockAhead, Kind::Handover].contains(&trouble.kind);
-        let was_troubled = self.conditions.since(since.saturating_sub(AFTERMATH)).any(fails_jobs)
-            || self.conditions.since(Time::ZERO).any(shifts_time);
+        let was_troubled = self.was_troubled(since);
         let Some(collection) = goal.collection else { return was_troubled || !self.keeps_dropped };
         let span = Span { from: since, until: self.now };
         let was_dropped = self.register(Object::Collection(collection)).during(span).contains(&None);
         was_troubled || was_dropped || self.rows(collection).was_swept_since(since)
+    }
+
+    /// Whether a job that began at this time has met a trouble of which it may fail.
+    fn was_troubled(&self, since: Time) -> bool {
+        let shifts_time = |trouble: &Trouble| [Kind::ClockAhead, Kind::Handover].contains(&trouble.kind);
+        self.conditions.since(since.saturating_sub(AFTERMATH)).any(fails_jobs)
+            || self.conditions.since(Time::ZERO).any(shifts_time)
     }
 
     fn may_exit(&self, node: u8, code: Option<i32>) -> bool {

@@ -164,6 +164,11 @@ impl Rows {
         self.writes.iter().any(|write| write.added().is_none() && !write.is_in_wal() && write.span.until > time)
     }
 
+    pub fn drops_partition_during(&self, span: Span) -> bool {
+        let mut drops = self.writes.iter().filter(|write| matches!(write.change, Change::DropPartition(_)));
+        drops.any(|drop| drop.span.from <= span.until && span.from <= drop.span.until)
+    }
+
     /// Any insert or delete so far may be lost.
     pub fn doubt(&mut self) {
         for write in self.writes.iter_mut().filter(|write| write.is_in_wal()) {

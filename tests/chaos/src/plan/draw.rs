@@ -17,8 +17,8 @@ const WEIGHT_MAX: f64 = 6.0;
 
 const TENANT_ACTIONS: [Action; 7] = [Delete, Flush, Create, Reload, Reindex, Compact, AddField];
 /// These have known faults at the last release's apply version.
-const NEWER_TENANT_ACTIONS: [Action; 9] =
-    [Import, Drop, Undrop, Idle, AddPartition, DropPartition, Truncate, Alias, ReplaceIndex];
+const NEWER_TENANT_ACTIONS: [Action; 10] =
+    [Import, Drop, Undrop, Idle, AddPartition, DropPartition, Truncate, Alias, ReplaceIndex, RestoreMoment];
 const MILVUS_3_ACTIONS: [Action; 6] = [TwoPhaseImport, DropField, AddFunction, AddText, Snapshot, ExportSnapshot];
 const OPERATOR_ACTIONS: [Action; 8] = [Routine, FlushAll, Lead, Balance, Withdraw, DenyWrites, Collect, Backup];
 /// A second operator leaves nothing behind that the first one's restore could bring back.

@@ -133,6 +133,7 @@ pub enum Action {
     AddText,
     Snapshot,
     ExportSnapshot,
+    RestoreMoment,
     // Of an operator.
     Routine,
     FlushAll,

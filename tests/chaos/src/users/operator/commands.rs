@@ -70,6 +70,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ("broadcast cancel", "it gives up a message on purpose"),
     ("cert create", "it only writes files"),
     ("cluster init", "only for fixed ids"),
+    ("collection restore", "tenants make its calls themselves, so that they know when its job has begun"),
     ("collection-snapshot", "tenants do the same with Milvus' calls"),
     ("compaction run", "tenants do the same with Milvus' call"),
     ("export etcd", "it only reads this cluster"),

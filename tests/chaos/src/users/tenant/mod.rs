@@ -1,11 +1,12 @@
 //! A tenant: an account with a database and a few collections. Each collection has a writer and a reader, which never
 //! stop for what else is done to it. Loads, imports, sorts, backfills and copies are awaited on the side.
 //!
-//! [`rows`] has the writers and readers, [`loads`] and [`schema`] the changes of a collection, and [`copies`] its
-//! snapshots and undrops.
+//! [`rows`] has the writers and readers, [`loads`] and [`schema`] the changes of a collection, [`copies`] its
+//! snapshots and undrops, and [`moments`] its restores to an earlier time.
 
 mod copies;
 mod loads;
+mod moments;
 mod replacement;
 mod rows;
 mod schema;
@@ -22,7 +23,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use super::guest::add_account;
 use super::session::{Outcome, Session, call, unless};
 use super::{LONG_TIMEOUT, User, goal, read, write};
-use crate::history::{Answer, Goal, Id, Object, Request, Work};
+use crate::history::{Answer, Goal, Id, Object, Request, Time, Work};
 use crate::plan::Action;
 use crate::site::login::{Login, PASSWORD};
 use crate::support::client::new_collection;
@@ -45,6 +46,8 @@ struct Collection {
     tasks: RefCell<BTreeMap<&'static str, AbortHandle>>,
     is_in_use: Cell<bool>,
     was_dropped: Cell<bool>,
+    /// When it was first and last known to be there.
+    seen: Cell<Option<(Time, Time)>>,
 }
 
 impl Collection {
@@ -159,7 +162,9 @@ impl Tenant {
     }
 
     async fn act(self: &Rc<Self>, action: Action, collection: &Rc<Collection>) {
-        let adds_one = [Action::Create, Action::Snapshot, Action::ExportSnapshot, Action::Undrop].contains(&action);
+        let adds_one =
+            [Action::Create, Action::Snapshot, Action::ExportSnapshot, Action::Undrop, Action::RestoreMoment]
+                .contains(&action);
         match action {
             _ if adds_one && self.in_use().len() >= COLLECTIONS_MAX => self.drop_collection(collection).await,
             Action::Create => self.create().await,
@@ -177,6 +182,7 @@ impl Tenant {
             Action::Compact => self.aside(collection, "compaction", Tenant::compact),
             Action::Snapshot => self.aside(collection, "copy", async |tenant, it| tenant.copy(it, false).await),
             Action::ExportSnapshot => self.aside(collection, "copy", async |tenant, it| tenant.copy(it, true).await),
+            Action::RestoreMoment => self.restore_any_moment(),
             // Its writers take these by themselves too.
             _ => self.write(collection, action).await,
         }
@@ -238,11 +244,11 @@ impl Tenant {
         let attempt = async || self.find(&objects, list()).await;
         let found =
             self.user.history.insist(goal("collections are listed", Work::Metadata, LONG_TIMEOUT), attempt).await;
-        for (collection, is_there) in known.iter().zip(found) {
-            if !is_there {
-                collection.put_aside();
-            } else if !collection.is_unfinished.get() {
+        for (collection, is_there) in known.iter().zip(found).filter(|(it, _)| !it.is_unfinished.get()) {
+            if is_there {
                 self.take_up(collection);
+            } else {
+                collection.put_aside();
             }
         }
     }
@@ -263,6 +269,8 @@ impl Tenant {
     }
 
     fn take_up(self: &Rc<Self>, collection: &Rc<Collection>) {
+        let now = self.user.history.now();
+        collection.seen.update(|seen| Some((seen.map_or(now, |(first, _)| first), now)));
         if !collection.is_in_use.replace(true) {
             self.aside(collection, "load", Tenant::load);
             self.aside(collection, "writer", Tenant::keep_writing);
