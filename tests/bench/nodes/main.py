@@ -17,12 +17,14 @@ from functools import partial
 from pathlib import Path
 
 import grpc
+import servers
+from backup_tool import BackupTool
 from changes import time_changes
 from deployment import Deployment, Milvus, Node, forwards
 from outage import Outage
 from processes import eventually
 from rows import Collection
-from scenarios import Scenarios, distribution
+from scenarios import Scenarios, distribution, seconds_of
 from session import Session
 
 # Smaller segments get no index.
@@ -89,6 +91,15 @@ class Bench:
     def scenario(self, entry: str, name: str, size: int) -> list[float]:
         with connect(entry) as channel:
             return list(getattr(Scenarios(self._deployment, channel, is_roost=not self._mixcoords), name)(size))
+
+    def time_backup_tool(self, entry: str, name: str, rows: int, program: str) -> float:
+        """Fills a collection and backs it up. Returns the seconds in which milvus-backup restores it beside itself."""
+        with connect(entry) as channel:
+            Collection(channel, name, dimensions=128).live(rows)
+        tool = BackupTool(Path(program).resolve(), self._deployment.home)
+        tool.configure(entry, servers.BUCKET)
+        tool.run("create", "--name", name)
+        return seconds_of(partial(tool.run, "restore", "--name", name, "--suffix", "_of_backup"))
 
     def outage(self, entry: str, victim: int | str, hangs: bool) -> dict[str, object]:
         """`victim` is a pid, or a role whose busiest node will fail."""

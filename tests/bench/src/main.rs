@@ -84,6 +84,9 @@ struct Options {
     /// Its LD_LIBRARY_PATH.
     #[arg(long, value_name = "DIRECTORIES", default_value = "")]
     milvus_libraries: String,
+    /// The program milvus-backup, with which the workload restores compares.
+    #[arg(long, value_name = "PROGRAM", requires = "milvus")]
+    milvus_backup: Option<PathBuf>,
     /// A Python with the packages of tests/milvus.
     #[arg(long, value_name = "FILE")]
     milvus_python: PathBuf,
@@ -100,6 +103,7 @@ impl Options {
             libraries: self.milvus_libraries.clone(),
             python: self.milvus_python.clone(),
             launcher: self.milvus_launcher.clone(),
+            backup_tool: self.milvus_backup.clone(),
         })
     }
 

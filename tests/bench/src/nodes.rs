@@ -18,6 +18,7 @@ pub struct MilvusInstall {
     pub libraries: String,
     pub python: PathBuf,
     pub launcher: PathBuf,
+    pub backup_tool: Option<PathBuf>,
 }
 
 /// The running launcher. Dropping it stops all its processes, then removes their data.

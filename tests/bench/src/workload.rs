@@ -22,6 +22,7 @@ mod query_coord;
 mod reads;
 mod recovery;
 mod restart;
+mod restores;
 mod root_coord;
 mod save_binlog_paths;
 mod steady;
@@ -115,12 +116,14 @@ pub enum Workload {
     QueryCoord,
     /// The import of a Milvus with a million segments: time, memory, growth. Roost only.
     Migration,
+    /// Restores to a moment and replacements of an index: growth, and a comparison with milvus-backup. Roost only.
+    Restores,
     /// Puts with TLS from the clients and between the nodes, compared with plain puts. Roost only.
     Tls,
 }
 
 impl Workload {
-    pub const ALL: [Workload; 36] = [
+    pub const ALL: [Workload; 37] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
@@ -156,6 +159,7 @@ impl Workload {
         Workload::DataCoord,
         Workload::QueryCoord,
         Workload::Migration,
+        Workload::Restores,
         Workload::Tls,
     ];
 
@@ -166,6 +170,7 @@ impl Workload {
             Workload::Catalogue
                 | Workload::CheckPerf
                 | Workload::RootCoord
+                | Workload::Restores
                 | Workload::Idle
                 | Workload::Steady
                 | Workload::Paced
@@ -247,6 +252,8 @@ impl Workload {
             Workload::DataCoord if side == Side::Roost => data_coord::run(env).await,
             Workload::QueryCoord if side == Side::Roost => query_coord::run(env).await,
             Workload::Migration if side == Side::Roost => migration::run(env).await,
+            Workload::Restores if side == Side::Roost => restores::run(env).await,
+            Workload::Restores => Ok(Vec::new()),
             Workload::Tls if side == Side::Roost => tls::run(env).await,
             Workload::DataCoord | Workload::QueryCoord | Workload::Migration | Workload::Tls => Ok(Vec::new()),
         }
