@@ -17,8 +17,6 @@ from pymilvus import MilvusClient, MilvusException
 from table import INDEXED_ROWS, NAME
 from traffic import CALL_SECONDS, FAILURES, Traffic
 
-pytestmark = pytest.mark.real_nodes
-
 SEGMENTS = 12
 ROWS = SEGMENTS * INDEXED_ROWS
 SUCCESSOR = "vector:replacement"
