@@ -186,7 +186,7 @@ def test_an_sdk_replaces_and_cancels_through_a_proxy(cluster: UnderRoost, loaded
     table.insert(loaded, range(ROWS - 10, ROWS))
     assert table.count(loaded) == ROWS
     with Searches().running():
-        replace("vector", "HNSW", metric_type="L2", M=16)
+        replace("vector", "HNSW", metric_type="L2", M=16, efConstruction=40)
         eventually("a segment has the new index", lambda: "HNSW" in loaded_types(cluster, collection))
         loaded.drop_index(NAME, SUCCESSOR, **WAITING)
         assert loaded.describe_index(NAME, "vector")["index_type"] == "IVF_FLAT", "it was cancelled after the switch"
@@ -195,8 +195,8 @@ def test_an_sdk_replaces_and_cancels_through_a_proxy(cluster: UnderRoost, loaded
         replace("version", "BITMAP")
         wait_for("version", {"IVF_FLAT", "BITMAP"})
         # FLAT has no files, and a query node needs the raw vectors again.
-        for index_type in ("FLAT", "HNSW"):
-            replace("vector", index_type, metric_type="L2")
+        for index_type, params in (("FLAT", {}), ("HNSW", {"M": 16, "efConstruction": 40})):
+            replace("vector", index_type, metric_type="L2", **params)
             wait_for("vector", {index_type, "BITMAP"})
     assert "replace" not in loaded.describe_index(NAME, "vector")
     assert table.count(loaded) == ROWS

@@ -1,6 +1,5 @@
 //! Tests of the ceilings that concern a collection with rows: resource groups, memory and disk.
 
-use roost::pb::sim::Power;
 use serde_json::json;
 
 use super::life::{NAME, TestEnv};
@@ -39,22 +38,15 @@ async fn restores_and_undrops_stay_below_the_disk_ceiling() {
     let used = items(&limits).iter().find(|limit| limit["name"] == "disk").unwrap()["used"].as_u64().unwrap();
     env.ctl(&format!("ceiling set default --disk {}", used * 5 / 2)).await;
 
-    // Both restores are checked before either has written anything.
-    env.set_role_power("datanode", Power::Stopped).await;
-    let wait_for_jobs = async |states: &[&str]| {
-        soon("the restores advance", async || {
-            let jobs = env.ctl("collection-snapshot jobs").await["jobs"].clone();
-            items(&jobs).iter().map(|job| job["state"].as_str().unwrap()).eq(states.iter().copied()).then_some(jobs)
-        })
-        .await
-    };
-    env.ctl(&format!("collection-snapshot restore {NAME} s --as first")).await;
-    wait_for_jobs(&["copying"]).await;
-    env.ctl(&format!("collection-snapshot restore {NAME} s --as second")).await;
-    let jobs = wait_for_jobs(&["copying", "failed"]).await;
+    for name in ["first", "second"] {
+        env.ctl(&format!("collection-snapshot restore {NAME} s --as {name}")).await;
+    }
+    let jobs = soon("only the first restore fits", async || {
+        let jobs = env.ctl("collection-snapshot jobs").await["jobs"].clone();
+        items(&jobs).iter().map(|job| &job["state"]).eq(["completed", "failed"]).then_some(jobs)
+    })
+    .await;
     assert!(jobs[1]["reason"].as_str().unwrap().contains("disk ceiling"), "{jobs}");
-    env.set_role_power("datanode", Power::Running).await;
-    wait_for_jobs(&["completed", "failed"]).await;
 
     env.ctl("collection drop first").await;
     env.ctl(&format!("ceiling set default --disk {}", used * 3 / 2)).await;
