@@ -109,7 +109,8 @@ pub fn to_response<T>(
 /// gRPC error.
 pub fn to_grpc<T>(result: Result<T, CallError>) -> Result<Response<T>, Status> {
     result.map(Response::new).map_err(|error| match error {
-        CallError::Rejected(rejection) | CallError::Committed(rejection) => {
+        CallError::Committed(rejection) => retry::to_committed_status(&rejection),
+        CallError::Rejected(rejection) => {
             let mut status = rejection.to_tonic();
             retry::mark_unfinished(status.metadata_mut(), &rejection);
             status

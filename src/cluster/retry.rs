@@ -1,6 +1,7 @@
 //! Retry hints, which a service attaches to its responses for the ingress. Hints never leave the cluster.
 //! - A gRPC error with a hint requests a retry, so only a call that is safe to repeat under its id may return one.
 //! - A reply marked as rejected was never proposed. It is final, unless an earlier attempt may be in the Raft log.
+//! - A gRPC error marked as committed is final.
 //! - A response about an unfinished change is final too, unless its caller has time left.
 
 use http::HeaderMap;
@@ -11,6 +12,8 @@ use crate::raft_node::RaftNodeError;
 
 /// The metadata key that carries the hint.
 pub const HINT_KEY: &str = "roost-retry";
+/// Marks a gRPC error as the result of a Raft entry. A node takes a hint that it does not know for a request to retry.
+pub const COMMITTED_KEY: &str = "roost-committed";
 const NOT_DONE: &str = "not-done";
 const UNKNOWN: &str = "unknown";
 const REJECTED: &str = "refused";
@@ -42,6 +45,14 @@ pub fn mark_rejected<T>(reply: T) -> tonic::Response<T> {
     response
 }
 
+/// Converts a rejection that every attempt under the same request id gets.
+pub fn to_committed_status(rejection: &Rejection) -> tonic::Status {
+    let mut status = rejection.to_tonic();
+    status.metadata_mut().insert(COMMITTED_KEY, MetadataValue::from_static("1"));
+    mark_unfinished(status.metadata_mut(), rejection);
+    status
+}
+
 /// Adds a hint if the rejection reports an unfinished change.
 pub fn mark_unfinished(metadata: &mut MetadataMap, rejection: &Rejection) {
     let hint = rejection.unfinished_step().and_then(|step| format!("{UNFINISHED}{step}").parse().ok());
@@ -65,11 +76,11 @@ pub fn retry_hint(headers: &HeaderMap) -> Option<AttemptOutcome> {
 }
 
 /// Returns whether the reply reveals nothing about earlier attempts. That is true of a marked rejection and of a gRPC
-/// error, unless it is about an unfinished change.
+/// error, unless it is committed or about an unfinished change.
 pub fn is_inconclusive(headers: &HeaderMap) -> bool {
     let failed = headers.get("grpc-status").is_some_and(|code| code.as_bytes() != b"0");
     let is_rejected = headers.get(HINT_KEY).is_some_and(|hint| hint.as_bytes() == REJECTED.as_bytes());
-    is_rejected || (failed && unfinished_step(headers).is_none())
+    is_rejected || (failed && !headers.contains_key(COMMITTED_KEY) && unfinished_step(headers).is_none())
 }
 
 #[cfg(test)]
@@ -87,5 +98,7 @@ mod tests {
         assert!(is_inconclusive(&refused) && retry_hint(&refused).is_none());
         let failed = tonic::Status::unauthenticated("").into_http::<tonic::body::Body>().headers().clone();
         assert!(is_inconclusive(&failed) && retry_hint(&failed).is_none());
+        let committed = to_committed_status(&Rejection::invalid("")).into_http::<tonic::body::Body>().headers().clone();
+        assert!(!is_inconclusive(&committed) && retry_hint(&committed).is_none());
     }
 }

@@ -21,7 +21,7 @@ use roost_state_machine::state::data::collection_snapshot::{
 };
 use roost_state_machine::state::data::history::{Moment, PastCollection};
 use roost_state_machine::state::data::segment::saved_until_ts;
-use roost_state_machine::state::{ApplyError, DdlLimits, View};
+use roost_state_machine::state::{DdlLimits, View};
 
 use crate::DataCoord;
 
@@ -60,7 +60,12 @@ impl DataCoord {
     ) -> Result<RestorePreview, CallError> {
         let restore = self.with_times(request)?;
         let query = restore.clone();
-        let source = self.metastore.list(call, move |view| query.check(view)).await?;
+        let check = move |view: &View<'_>| {
+            let source = query.check(view)?;
+            query.check_name(view)?;
+            Ok(source)
+        };
+        let source = self.metastore.list(call, check).await?;
         if source.past.dropped.is_none() {
             self.try_flush(call, &source.past.collection).await?;
         }
@@ -76,7 +81,7 @@ impl DataCoord {
         check_collection(&request.new_collection)?;
         let created = match self.prepare_restore(call, self.with_times(request)?).await {
             Ok(command) => self.metastore.propose(call, Box::new(command)).await?,
-            // An earlier attempt of this call may have taken the name.
+            // The moment may have left the window since an earlier attempt of this call.
             Err(CallError::Rejected(reason)) => self.metastore.reject(call, reason).await?,
             Err(other) => return Err(other),
         };
@@ -121,29 +126,33 @@ impl Restore {
         let history = view.history();
         let moment = history.timeline()?.unwrap_or_default().moment(self.at_ms);
         let past = find(view, db_name, collection, Some(moment))?;
-        let (moment, definition) = match history.check(&past, self.at_ms, self.drop_tolerance_ms, self.now_ms) {
-            Ok(checked) => checked,
-            Err(ApplyError::Rejected(reason)) => return Err(reason.into()),
-            Err(ApplyError::Storage(error)) => return Err(error.into()),
-        };
-        self.check_target(view)?;
+        let (moment, definition) = history.check(&past, self.at_ms, self.drop_tolerance_ms, self.now_ms)?;
+        self.target_database(view)?;
         Ok(Source { past, moment, definition })
     }
 
     /// A preview needs no target.
-    fn check_target(&self, view: &View<'_>) -> Result<(), CallError> {
-        let name = &self.request.new_collection;
-        if name.is_empty() {
-            return Ok(());
+    fn target_database(&self, view: &View<'_>) -> Result<Option<store::Database>, CallError> {
+        if self.request.new_collection.is_empty() {
+            return Ok(None);
         }
-        check_collection(name)?;
+        check_collection(&self.request.new_collection)?;
         let database = view.database(self.new_database())?.ok_or_else(|| Rejection::DatabaseNotFound {
             database: for_error(self.new_database()).to_owned(),
             detail: "create it again first, or restore into another database".to_owned(),
         })?;
-        match view.collection(database.id, name)? {
-            Some(_) => Err(Rejection::CollectionDiffers { collection: name.clone() }.into()),
-            None => Ok(()),
+        Ok(Some(database))
+    }
+
+    /// A restore leaves this to the state machine. A client that has lost an answer meets its own collection, and only
+    /// a committed rejection is final after an attempt on a lost leader.
+    fn check_name(&self, view: &View<'_>) -> Result<(), CallError> {
+        let name = &self.request.new_collection;
+        match self.target_database(view)? {
+            Some(database) if view.collection(database.id, name)?.is_some() => {
+                Err(Rejection::CollectionDiffers { collection: name.clone() }.into())
+            }
+            _ => Ok(()),
         }
     }
 }

@@ -147,6 +147,7 @@ impl Ingress {
 /// (tonic's code for a message that is too large) for minutes, but take RESOURCE_EXHAUSTED (gRPC's own) as final.
 fn sanitize_headers(headers: &mut HeaderMap) {
     headers.remove(retry::HINT_KEY);
+    headers.remove(retry::COMMITTED_KEY);
     if grpc_code(headers) == tonic::Code::OutOfRange as i32 {
         headers.insert("grpc-status", HeaderValue::from(tonic::Code::ResourceExhausted as i32));
     }
