@@ -175,7 +175,11 @@ async fn a_backup_of_a_released_build_becomes_a_new_cluster() {
         cluster.ctl(&["doctor"]).await.ok();
         for what in ["db", "collection", "alias", "user", "role"] {
             let listed = cluster.ctl(&["-o", "json", what, "list"]).await.json();
-            let expected = with_quoted_ids(&expected[format!("roostctl {what} list")]);
+            let mut expected = with_quoted_ids(&expected[format!("roostctl {what} list")]);
+            // Those releases did not name a collection's database.
+            for collection in expected.get_mut("collections").and_then(Value::as_array_mut).into_iter().flatten() {
+                collection["database"] = "default".into();
+            }
             assert_eq!(listed, expected, "{}", released.display());
         }
     }

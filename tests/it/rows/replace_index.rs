@@ -198,7 +198,7 @@ async fn the_old_index_stays_while_no_query_node_has_loaded_the_new_one() {
     let mut env = TestEnv::with_old_index(NEW).await;
     let count_nodes = async || items(&env.ctl("node list").await["nodes"]).len();
     let others = count_nodes().await - QUERY.len();
-    env.set_role_power("querynode", Power::Crashed).await;
+    env.set_role_power("querynode", Power::Stopped).await;
     eventually("their sessions end", TIMEOUT, async || (count_nodes().await == others).then_some(())).await;
     env.replace_index(TO_HNSW).await;
     eventually("the switch waits", TIMEOUT, async || {

@@ -82,8 +82,9 @@ fn segments_that_roost_has_sorted_and_indexed_move_out_and_in_again() {
     assert_mentions(&report.unfinished, "Milvus plans anew");
     let (again, _) = run_import(&back);
     for id in [1, id] {
-        let without_revision = |world| store::Segment { files_revision: 0, ..row(world, id) };
-        assert_eq!(without_revision(&again), without_revision(&world));
+        // The history begins anew after a migration.
+        let as_in_milvus = |world| store::Segment { files_revision: 0, since_ms: 0, ..row(world, id) };
+        assert_eq!(as_in_milvus(&again), as_in_milvus(&world));
     }
     assert_eq!(again.view().segments().files(id).unwrap(), files);
     let vector_index = |world: &World| world.view().tasks().index(id, VECTOR_INDEX).unwrap().unwrap();
