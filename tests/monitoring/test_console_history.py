@@ -50,6 +50,13 @@ def test_a_burst_of_deletes_is_found_and_a_moment_is_restored(tab: Page, cluster
     dialog.get_by_role("button", name="Preview").click()
     expect(dialog.locator("pre")).to_contain_text(f"partition dropped: {LONG}")
     assert dialog.evaluate("dialog => dialog.scrollWidth <= dialog.clientWidth")
+    moment = dialog.get_by_label("Moment")
+    exact = moment.input_value()
+    moment.fill("10m")
+    assert not moment.evaluate("input => input.checkValidity()")
+    moment.fill(exact)
+    dialog.get_by_role("button", name="Preview").click()
+    expect(dialog.locator("pre")).to_be_visible()
     # A preview holds only for the texts that it was made with.
     dialog.get_by_label("New collection").fill(MARKUP)
     expect(dialog.locator("pre")).to_have_count(0)

@@ -11,7 +11,7 @@ import { commandLine, notice } from "./widgets.js";
  * @property {string} question
  * @property {string} effect What happens, in a sentence.
  * @property {Command | ((...texts: string[]) => Command)} command A function gets the texts of `fields`.
- * @property {{label: string, value: string, placeholder?: string}[]} [fields]
+ * @property {{label: string, value: string, placeholder?: string, pattern?: string}[]} [fields]
  * @property {{option: string, label: string}} [consent] Replaces the button once a refusal has asked for this switch.
  * @property {{label: string, role: Role}} [afterPreview] The button and its role once `--dry-run` has run.
  * @property {() => void} [onDone] Runs after a success.
@@ -122,14 +122,15 @@ class Confirmation {
 
   fields() {
     const readonly = this.stage !== "asking";
-    return this.action.fields?.map(({ label, value, placeholder }, at) => {
+    return this.action.fields?.map(({ label, value, placeholder, pattern }, at) => {
       const oninput = (/** @type {Event} */ event) => {
         this.texts[at] = typed(event);
         if (this.isPreviewed) this.outcome.texts = [];
         this.isPreviewed = false;
         this.draw();
       };
-      return h("label", {}, label, h("input", { value, placeholder, autofocus: at === 0, readonly, oninput }));
+      const input = h("input", { value, placeholder, pattern, autofocus: at === 0, readonly, oninput });
+      return h("label", {}, label, input);
     });
   }
 

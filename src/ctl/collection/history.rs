@@ -42,8 +42,17 @@ pub async fn run(ctx: &Context, args: HistoryArgs) -> Result<(), CtlError> {
     let mut history = describe(ctx, request.clone()).await?;
     if !args.no_flush && history.saved_until_ms < history.latest_ms {
         match flush(ctx, &history).await {
-            Ok(()) => history = describe(ctx, request).await?,
-            Err(error) => warn_unflushed(&history, &error),
+            Ok(()) => {
+                let asked_ms = history.latest_ms;
+                history = describe(ctx, request).await?;
+                if history.saved_until_ms < asked_ms {
+                    warn_unflushed(&history, "a streaming node has not saved them in time");
+                }
+            }
+            Err(error) if error.has_cause(Cause::PermissionDenied) => {
+                warn_unflushed(&history, "a flush needs the role operator");
+            }
+            Err(error) => warn_unflushed(&history, &format!("the flush has failed: {error}")),
         }
     }
     ctx.output.print(&History::from(history))
@@ -64,12 +73,7 @@ async fn flush(ctx: &Context, history: &CollectionHistory) -> Result<(), CtlErro
     call(ctx, Route::Leader, request, async |mut client, req| client.preview_restore(req).await).await.map(drop)
 }
 
-fn warn_unflushed(history: &CollectionHistory, error: &CtlError) {
-    let reason = if error.has_cause(Cause::PermissionDenied) {
-        "a flush needs the role operator".to_owned()
-    } else {
-        format!("the flush has failed: {error}")
-    };
+fn warn_unflushed(history: &CollectionHistory, reason: &str) {
     warn(&format!("deletes after {} may be missing, because {reason}", format_time(history.saved_until_ms)));
 }
 

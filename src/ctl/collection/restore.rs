@@ -68,15 +68,16 @@ pub async fn run(ctx: &Context, args: RestoreArgs) -> Result<(), CtlError> {
         collection: args.name,
         moment: Some(args.at),
     };
+    let started = Instant::now();
     // A cluster that is down fails the command here, before the retries would prolong the timeout.
     ctx.dialer.with_leader().await?;
     if args.dry_run {
-        return ctx.output.print(&Preview::from(preview(ctx, &request).await?));
+        return ctx.output.print(&Preview::from(preview(ctx, &request, started).await?));
     }
     // Only with a fixed moment can a repeated call be recognized by its job.
     let at_ms = match args.at {
         Moment::AtMs(at_ms) => at_ms,
-        Moment::AgoMs(_) => preview(ctx, &request).await?.at_ms,
+        Moment::AgoMs(_) => preview(ctx, &request, started).await?.at_ms,
     };
     request.moment = Some(Moment::AtMs(at_ms));
     let job = begin(ctx, &request, at_ms).await?;
@@ -103,11 +104,14 @@ async fn retry<T>(ctx: &Context, mut attempt: impl AsyncFnMut() -> Result<T, Ctl
     }
 }
 
-async fn preview(ctx: &Context, request: &RestoreCollectionRequest) -> Result<RestorePreview, CtlError> {
-    let mut first_attempt = None;
+async fn preview(
+    ctx: &Context,
+    request: &RestoreCollectionRequest,
+    started: Instant,
+) -> Result<RestorePreview, CtlError> {
     retry(ctx, async || {
-        // A distance counts from the first attempt. Otherwise the moment could move past what is to be undone.
-        let late_ms = first_attempt.get_or_insert_with(Instant::now).elapsed().as_millis() as u64;
+        // A distance counts from the command's start. Otherwise the moment could move past what is to be undone.
+        let late_ms = started.elapsed().as_millis() as u64;
         let mut request = request.clone();
         if let Some(Moment::AgoMs(ago_ms)) = &mut request.moment {
             *ago_ms = ago_ms.saturating_add(late_ms);
@@ -119,6 +123,8 @@ async fn preview(ctx: &Context, request: &RestoreCollectionRequest) -> Result<Re
 
 /// Returns the id of the job.
 async fn begin(ctx: &Context, request: &RestoreCollectionRequest, at_ms: u64) -> Result<i64, CtlError> {
+    let find = async || find_job(ctx, &request.new_db_name, &request.new_collection).await;
+    let other_job = retry(ctx, async || find().await).await?.map(|job| job.id);
     let mut may_have_begun = false;
     retry(ctx, async || {
         let rpc =
@@ -132,8 +138,7 @@ async fn begin(ctx: &Context, request: &RestoreCollectionRequest, at_ms: u64) ->
             return Err(error);
         }
         // The name may be taken by an earlier attempt, whose answer was lost.
-        let job = find_job(ctx, &request.new_db_name, &request.new_collection).await?;
-        job.filter(|job| job.at_ms == at_ms).map(|job| job.id).ok_or(error)
+        find().await?.filter(|job| job.at_ms == at_ms && Some(job.id) != other_job).map(|job| job.id).ok_or(error)
     })
     .await
 }

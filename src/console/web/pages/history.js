@@ -63,7 +63,8 @@ function restore({ database: db, collection, collection_id: id }, label, atMs) {
     question: `Restore ${qualified(db, collection)} as it was?`,
     effect: "A new collection gets the schema, indexes and rows of that moment. This one stays as it is.",
     fields: [
-      { label: "Moment, with its time zone", value: new Date(atMs).toISOString() },
+      // A distance would mean a later moment at the restore than at its preview.
+      { label: "Moment, as date and time with its zone", value: new Date(atMs).toISOString(), pattern: "\\d{4}-.*" },
       { label: "New collection", value: `${collection}_restored` },
     ],
     command: (at, as) => ({ verb: "collection restore", options: { db, at, as, "no-wait": true }, arguments: [id] }),
