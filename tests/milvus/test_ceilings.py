@@ -60,7 +60,8 @@ def search_code(uri: str, token: str = TOKEN) -> int:
 
 def passes(search: Callable[..., object], *arguments: object) -> bool:
     try:
-        search(NAME, *arguments, limit=1, consistency_level="Eventually", retry_on_rate_limit=False, **WAITING)
+        # With a timeout, pymilvus would repeat a hybrid search, which Milvus 3.0 refuses with an error of gRPC.
+        search(NAME, *arguments, limit=1, consistency_level="Eventually", retry_on_rate_limit=False, retry_times=0)
     except MilvusException as error:
         assert "rate limit exceeded" in str(error), error
         return False
