@@ -22,6 +22,8 @@ use crate::support::sim::Sim;
 
 const NAME: &str = "rows";
 const ROWS_OF_SEGMENT: i64 = 20;
+/// The simulator waits only some seconds for a flush.
+const SEGMENTS_OF_FLUSH: i64 = 50;
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The default limit is an hour.
 const WAIT: &str = "--wait --wait-timeout 10m";
@@ -94,7 +96,7 @@ async fn time_both(env: &BenchEnv, segments: i64) -> Result<[f64; 2]> {
     Ok([restore, seconds_of(env, &cluster, &format!("index replace {NAME} vector --type HNSW {WAIT}")).await?])
 }
 
-/// Gives each segment its own partition, so that one flush makes all of them.
+/// Gives each segment its own partition, so that one flush makes many.
 async fn fill(cluster: &Cluster, sim: &Sim, segments: i64) -> Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     while sim.nodes().await.unwrap_or_default().iter().all(|node| node.channels.is_empty()) {
@@ -114,6 +116,9 @@ async fn fill(cluster: &Cluster, sim: &Sim, segments: i64) -> Result<()> {
     for (number, partition_id) in (0..).zip(client.show_partitions(request).await?.into_inner().partition_i_ds) {
         let inserts = (number * ROWS_OF_SEGMENT..(number + 1) * ROWS_OF_SEGMENT).collect();
         sim.write(WriteRequest { collection_id, partition_id, inserts, deletes: Vec::new() }).await?;
+        if (number + 1) % SEGMENTS_OF_FLUSH == 0 {
+            sim.flush(collection_id).await?;
+        }
     }
     Ok(sim.flush(collection_id).await.map(drop)?)
 }
