@@ -58,7 +58,8 @@ def problems(release: Release) -> set[str]:
 
 
 def move(release: Release, rows: Rows) -> None:
-    install, dry_run, stop, importing, start = steps("Move to Roost")
+    install, dry_run = steps("Prepare the move")
+    stop, importing, start = steps("Move with a stop")
     for step in (install, dry_run, stop):
         follow(step)
     wait_until("the sessions have expired", lambda: follow(importing))
@@ -91,7 +92,7 @@ def turn_on_tls(release: Release, rows: Rows) -> None:
         patch["spec"]["components"][key] += own
     Path("operator/tls.yaml").write_text(yaml.safe_dump(patch))
     prefer, start, require = steps("Turn on TLS")
-    for step in (prefer, steps("Move to Roost")[2], start):
+    for step in (prefer, steps("Move with a stop")[0], start):
         follow(step)
     wait_until_healthy(release.machine, pods=4)
     verification = {"server_pem_path": "tls/ca.crt", "server_name": "roost-client"}
