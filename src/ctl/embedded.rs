@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use super::connect::CtlDialer;
 use super::exit::{CtlError, one_line};
 use super::login::CtlLogin;
+use super::migration;
 use super::output::{self, OutputFormat, Printer};
 use super::*;
 
@@ -69,6 +70,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("load plan", &["db"], READ_TIMEOUT),
     ("load release", &["db"], ACTION_TIMEOUT),
     ("load start", &["db", "field", "group", "partition", "replicas"], ACTION_TIMEOUT),
+    ("migrate status", &[], READ_TIMEOUT),
     ("node drain", &["undo"], ACTION_TIMEOUT),
     ("node freeze", &["undo"], ACTION_TIMEOUT),
     ("node list", &["stale"], READ_TIMEOUT),
@@ -146,6 +148,7 @@ fn start<'a>(ctx: &'a Context, line: &CommandLine) -> Result<CommandFuture<'a>, 
         "index" => index::run(ctx, line.parse_subcommand()?).boxed_local(),
         "leader" => leader::run(ctx, line.parse_subcommand()?).boxed_local(),
         "load" => load::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "migrate" => migration::live::run(ctx, line.parse_subcommand()?).boxed_local(),
         "node" => node::run(ctx, line.parse_subcommand()?).boxed_local(),
         "operator" => operator::run(ctx, line.parse_subcommand()?).boxed_local(),
         "problems" => problems::run(ctx, line.parse_args()?).boxed_local(),

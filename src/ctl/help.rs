@@ -6,7 +6,7 @@ use clap::Command;
 pub const GROUPS: [(&str, &[&str]); 9] = [
     ("find out what is wrong", &["problems", "status", "health", "event", "call", "log", "alarm", "debug"]),
     ("run the Roost nodes", &["cluster", "member", "leader", "config", "version"]),
-    ("back up, restore and migrate", &["backup", "snapshot", "collection-snapshot", "import", "export"]),
+    ("back up, restore and migrate", &["backup", "snapshot", "collection-snapshot", "migrate", "import", "export"]),
     ("control access", &["operator", "user", "role", "grant", "ceiling", "quota", "cert"]),
     ("manage collections", &["db", "collection", "partition", "alias", "index", "import-job", "file-resource"]),
     ("manage segments and files", &["segment", "compaction", "task", "storage", "gc"]),

@@ -255,7 +255,10 @@ enum Noun {
     /// Manage worker nodes: query, data and streaming nodes, proxies
     #[command(subcommand)]
     Node(node::Command),
-    /// Move a Milvus cluster in, or import keys from an etcd
+    /// Move a running Milvus onto this cluster, without a stop
+    #[command(subcommand, long_about = migration::live::ABOUT, after_help = migration::live::HELP)]
+    Migrate(migration::live::Command),
+    /// Move a stopped Milvus in, or import keys from an etcd
     #[command(subcommand)]
     Import(etcd::ImportSubcommand),
     /// Move the cluster back to Milvus' coordinators, or export keys to an etcd
@@ -376,6 +379,7 @@ async fn dispatch(ctx: Context, noun: Noun) -> Result<(), CtlError> {
         Noun::Ceiling(command) => ceiling::run(&ctx, command).await,
         Noun::Quota(command) => quota::run(&ctx, command).await,
         Noun::Node(command) => node::run(&ctx, command).await,
+        Noun::Migrate(command) => migration::live::run(&ctx, command).await,
         Noun::Import(command) => etcd::import(&ctx, command).await,
         Noun::Export(command) => etcd::export(&ctx, command).await,
         Noun::Cert(command) => cert::run(&ctx, command),

@@ -51,6 +51,16 @@ impl EtcdTlsArgs {
     pub fn connector(&self, endpoints: &[Endpoint]) -> Result<Connector, CtlError> {
         connector("--etcd-", [&self.etcd_cacert, &self.etcd_cert, &self.etcd_key], None, endpoints)
     }
+
+    /// Returns the files of the CA, the certificate and the key. One that is not given is empty.
+    pub fn absolute_paths(&self) -> Result<[String; 3], CtlError> {
+        let absolute = |path: &Option<PathBuf>| {
+            let Some(path) = path else { return Ok(String::new()) };
+            let absolute = std::path::absolute(path).map_err(|error| CtlError::io(path.display(), &error))?;
+            Ok::<_, CtlError>(absolute.to_string_lossy().into_owned())
+        };
+        Ok([absolute(&self.etcd_cacert)?, absolute(&self.etcd_cert)?, absolute(&self.etcd_key)?])
+    }
 }
 
 /// Builds a connector from the PEM files. `prefix` is the prefix of the option names, for error messages.

@@ -10,8 +10,10 @@ mod catalog;
 mod cluster;
 mod data;
 mod error;
+pub mod fence;
 pub mod keys;
 mod kinds;
+pub mod live;
 mod milvus3;
 mod records;
 mod report;
@@ -32,6 +34,7 @@ pub use error::{MigrationError, Result};
 pub use keys::{KvSink, KvSource, MetaKv};
 pub use records::RecordSink;
 pub use report::{ImportRequirements, MigrationReport, ReportLines};
+pub use survey::is_coordinator_key;
 
 /// Converts the keys under Milvus' `root_path` into import records. They must not be used if the report has refusals.
 pub fn import(keys: &dyn KvSource, root_path: &str, records: &mut dyn RecordSink) -> Result<MigrationReport> {

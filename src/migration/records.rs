@@ -8,3 +8,10 @@ use crate::Result;
 pub trait RecordSink {
     fn add(&mut self, record: Subject) -> Result<()>;
 }
+
+impl RecordSink for Vec<Subject> {
+    fn add(&mut self, record: Subject) -> Result<()> {
+        self.push(record);
+        Ok(())
+    }
+}

@@ -23,13 +23,6 @@ struct Line {
     base64: Option<String>,
 }
 
-impl RecordSink for Vec<Subject> {
-    fn add(&mut self, record: Subject) -> Result<()> {
-        self.push(record);
-        Ok(())
-    }
-}
-
 /// Returns all keys that a running Milvus 2.6.20 had in its etcd.
 pub(crate) fn recorded() -> KeyMap {
     let pair = |line: &str| {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use roost_migration::source::pages::RangeReader;
 use roost_platform::tls::Connector;
 use roost_state_machine::error::Cause;
 use roost_state_machine::pb::etcd::api::auth_client::AuthClient;
@@ -88,8 +89,15 @@ impl EtcdClient {
 
     /// Returns the kind and the addresses, for messages.
     pub fn describe(&self) -> String {
-        let addresses: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
-        format!("{} at {}", self.kind, addresses.join(", "))
+        format!("{} at {}", self.kind, self.addresses().join(", "))
+    }
+
+    pub fn addresses(&self) -> Vec<String> {
+        self.endpoints.iter().map(ToString::to_string).collect()
+    }
+
+    pub fn credentials(&self) -> Option<&EtcdCredentials> {
+        self.credentials.as_ref()
     }
 
     fn endpoint(&self) -> Endpoint {
@@ -211,6 +219,18 @@ impl EtcdClient {
             )),
             _ => CtlError::Failed(format!("{} at {node}: {text}", self.kind)),
         })
+    }
+}
+
+impl RangeReader for EtcdClient {
+    type Error = EtcdCallError;
+
+    async fn read_range(&mut self, request: RangeRequest) -> Result<RangeResponse, EtcdCallError> {
+        self.range(request).await
+    }
+
+    fn is_too_large(error: &EtcdCallError) -> bool {
+        matches!(error, EtcdCallError::TooLarge)
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use roost_migration::source::pages::{self, PageReader};
 use roost_state_machine::pb::etcd::api::RangeRequest;
 use roost_state_machine::state::streaming::quarantine::WOODPECKER_PREFIX;
 
 use super::super::exit::CtlError;
 use super::client::EtcdClient;
-use super::pages::{self, PageReader, RangeDigest};
+use super::digest::RangeDigest;
 
 const STREAMING_NODE_META: &str = "/meta/streamingnode-meta/";
 

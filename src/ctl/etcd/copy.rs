@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::time::Instant;
 
+use roost_migration::source::pages::{self, PageReader};
 use roost_state_machine::pb::etcd::api::{PutRequest, RangeRequest, ResponseHeader};
 use roost_state_machine::pb::etcd::kv::KeyValue;
 
@@ -11,7 +12,7 @@ use super::super::confirm::confirm;
 use super::super::exit::CtlError;
 use super::super::output::{note, warn};
 use super::client::{EtcdCallError, EtcdClient};
-use super::pages::{self, PageReader, RangeDigest};
+use super::digest::RangeDigest;
 use super::resume::CopyProgress;
 use super::{CopyOptions, CopyReport, completeness};
 

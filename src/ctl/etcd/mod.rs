@@ -5,7 +5,7 @@
 pub mod client;
 mod completeness;
 mod copy;
-pub mod pages;
+mod digest;
 mod resume;
 
 use std::path::PathBuf;

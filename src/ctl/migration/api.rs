@@ -1,11 +1,14 @@
-//! A client for the Migration service. All calls are idempotent, and are retried after a disconnect or leader change.
+//! A client for imports and live moves. All calls are idempotent, and are retried after a disconnect or leader change.
 
 use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
+use roost_state_machine::pb::migration::live_moves_client::LiveMovesClient;
 use roost_state_machine::pb::migration::migration_client::MigrationClient;
 use roost_state_machine::pb::migration::{
-    AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
-    FinishImportRequest, GetImportRequest, Import, PrepareExportRequest, ReopenRequest,
+    AbortImportRequest, AbortMoveRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest,
+    CheckSettingsResponse, CutOverRequest, FinishImportRequest, GetImportRequest, GetMoveRequest, Import, MoveStatus,
+    PrepareExportRequest, ReopenRequest, StartMoveRequest,
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status};
@@ -27,8 +30,18 @@ pub enum MigrationRpc {
     Reopen,
 }
 
+#[derive(Clone)]
+pub enum MoveRpc {
+    Start(StartMoveRequest),
+    Get,
+    CutOver(CutOverRequest),
+    Abort,
+}
+
 pub struct MigrationApi<'a> {
     dialer: &'a CtlDialer,
+    /// For one attempt.
+    call_timeout: Duration,
     /// The node's address and the connection, which concurrent calls share.
     connection: RefCell<Option<(String, AuthChannel)>>,
     /// The time of the first failure since the last successful call.
@@ -37,7 +50,31 @@ pub struct MigrationApi<'a> {
 
 impl<'a> MigrationApi<'a> {
     pub fn new(dialer: &'a CtlDialer) -> Self {
-        MigrationApi { dialer, connection: RefCell::default(), failing_since: Cell::default() }
+        MigrationApi {
+            dialer,
+            call_timeout: dialer.timeout,
+            connection: RefCell::default(),
+            failing_since: Cell::default(),
+        }
+    }
+
+    /// For calls that take this long by design.
+    pub fn waiting_longer(self, extra: Duration) -> Self {
+        MigrationApi { call_timeout: self.call_timeout.saturating_add(extra), ..self }
+    }
+
+    pub async fn call_move(&self, call: &MoveRpc) -> Result<MoveStatus, CtlError> {
+        self.retry(|channel| async move {
+            let mut client = LiveMovesClient::new(channel);
+            let response = match call.clone() {
+                MoveRpc::Start(request) => client.start_move(self.request(request)).await,
+                MoveRpc::Get => client.get_move(self.request(GetMoveRequest {})).await,
+                MoveRpc::CutOver(request) => client.cut_over(self.request(request)).await,
+                MoveRpc::Abort => client.abort_move(self.request(AbortMoveRequest {})).await,
+            };
+            Ok(response?.into_inner())
+        })
+        .await
     }
 
     pub async fn call(&self, call: MigrationRpc) -> Result<Import, CtlError> {
@@ -59,7 +96,7 @@ impl<'a> MigrationApi<'a> {
     {
         loop {
             let (node, channel) = self.connect().await?;
-            let resp = timeout(self.dialer.timeout, send(channel)).await;
+            let resp = timeout(self.call_timeout, send(channel)).await;
             let status = match resp.unwrap_or_else(|_| Err(Status::deadline_exceeded(""))) {
                 Ok(resp) => {
                     self.failing_since.set(None);
@@ -107,7 +144,7 @@ impl<'a> MigrationApi<'a> {
 
     fn request<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
-        request.set_timeout(self.dialer.timeout);
+        request.set_timeout(self.call_timeout);
         request
     }
 }

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use roost_migration::KvSource;
 use roost_migration::keys::{KvIter, KvPair};
 use roost_migration::source::SortedKeys;
+use roost_migration::source::pages::PageReader;
 use roost_state_machine::pb::etcd::kv::KeyValue;
 
 use super::{file_error, prefixes};
 use crate::etcd::client::EtcdClient;
-use crate::etcd::pages::PageReader;
 use crate::exit::CtlError;
 
 /// A key in which etcd differs from the export. The values are the exported ones.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use roost_config::{read_password, unquote};
 use roost_state_machine::pb::etcd::api::{RangeRequest, ResponseHeader};
+use roost_state_machine::pb::migration::OldEtcd;
 
 use crate::connect::Endpoint;
 use crate::context::Context;
@@ -36,6 +37,14 @@ impl EtcdLoginArgs {
     pub fn client(&self, ctx: &Context, endpoints: Vec<Endpoint>) -> Result<EtcdClient, CtlError> {
         let tls = self.tls.connector(&endpoints)?;
         Ok(EtcdClient::new("etcd", LOGIN_HINT, endpoints, self.credentials()?, tls, ctx.dialer.timeout))
+    }
+
+    /// Returns what Roost's nodes need to connect as `client` does.
+    pub fn for_nodes(&self, client: &EtcdClient) -> Result<OldEtcd, CtlError> {
+        let [ca_file, cert_file, key_file] = self.tls.absolute_paths()?;
+        let (user, password) =
+            client.credentials().map_or_default(|login| (login.name.clone(), login.password.clone()));
+        Ok(OldEtcd { endpoints: client.addresses(), user, password, ca_file, cert_file, key_file, cluster_id: 0 })
     }
 
     fn credentials(&self) -> Result<Option<EtcdCredentials>, CtlError> {

@@ -30,7 +30,7 @@ const BATCHES_IN_FLIGHT: usize = 4;
 /// Roost stores at most this many characters of the source's description.
 const DESCRIPTION_CHARS_MAX: usize = 200;
 const LISTED_SESSIONS_MAX: usize = 20;
-const FENCED: &str = "an earlier import has fenced this metadata, which is outdated if Milvus' processes have run on \
+pub(super) const FENCED: &str = "an earlier import has fenced this metadata, which is outdated if Milvus' processes have run on \
                       Roost since. Otherwise lift the fence with --abandon";
 const UNFENCED: &str = "a file cannot be fenced, and a Milvus that starts on its old etcd would delete newer files: \
                         afterwards run `roostctl import milvus --fence --etcd HOST:PORT`";
@@ -87,7 +87,7 @@ pub struct ImportMilvusArgs {
 }
 
 /// Strips trailing slashes, which Milvus ignores.
-fn parse_root_path(text: &str) -> Result<String, Infallible> {
+pub(super) fn parse_root_path(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().trim_end_matches('/').to_owned())
 }
 
@@ -114,10 +114,7 @@ pub async fn run(ctx: &Context, args: ImportMilvusArgs) -> Result<(), CtlError> 
         Some(file) => ImportSource::from_snapshot(file, root_path)?,
         None => ImportSource::from_etcd(client, root_path).await?,
     };
-    let (batches, report) = ImportBatches::build(&source.keys, root_path)?;
-    let mut summary = MigrationSummary::new(source.description.clone(), root_path, &source.keys, report);
-    summary.digest = Some(hex(&batches.digest.to_vec()));
-    summary.sessions = roost_migration::sessions(&MetaKv::new(&source.keys, root_path))?;
+    let (batches, mut summary) = translate(&source, root_path)?;
     if args.dry_run {
         summary.preflight.warnings.extend(source.is_fenced.then(|| FENCED.to_owned()));
         check_with_roost(ctx, root_path, batches.digest, &mut summary).await;
@@ -128,6 +125,14 @@ pub async fn run(ctx: &Context, args: ImportMilvusArgs) -> Result<(), CtlError> 
         None if args.dry_run => summary.print(ctx, MigrationResult::Checked),
         None => Importer { api, source, batches, root_path }.run(ctx, summary).await,
     }
+}
+
+pub(super) fn translate(source: &ImportSource, root_path: &str) -> Result<(ImportBatches, MigrationSummary), CtlError> {
+    let (batches, report) = ImportBatches::build(&source.keys, root_path)?;
+    let mut summary = MigrationSummary::new(source.description.clone(), root_path, &source.keys, report);
+    summary.digest = Some(hex(&batches.digest.to_vec()));
+    summary.sessions = roost_migration::sessions(&MetaKv::new(&source.keys, root_path))?;
+    Ok((batches, summary))
 }
 
 async fn fence_only(ctx: &Context, mut source: ImportSource, root_path: &str) -> Result<(), CtlError> {
@@ -152,13 +157,13 @@ fn check_stopped(source: &ImportSource, sessions: &[String]) -> Result<Option<St
 }
 
 /// Returns a BeginImport call that runs the server's checks without changing anything.
-fn check_only_rpc(root_path: &str) -> MigrationRpc {
+pub(super) fn check_only_rpc(root_path: &str) -> MigrationRpc {
     MigrationRpc::Begin(BeginImportRequest { root_path: root_path.to_owned(), check_only: true, ..Default::default() })
 }
 
 /// Fails fast if Roost is unreachable or not empty, because reading the source may take a minute. A root path mismatch
 /// is reported later, because only the source shows whether the option or Roost's setting is wrong.
-async fn precheck(ctx: &Context, api: &MigrationApi<'_>, root_path: &str) -> Result<(), CtlError> {
+pub(super) async fn precheck(ctx: &Context, api: &MigrationApi<'_>, root_path: &str) -> Result<(), CtlError> {
     let is_new = api.call(MigrationRpc::Get).await?.phase() == Phase::None;
     if is_new && config::get_value(ctx, "etcd.root_path").await? == root_path {
         api.call(check_only_rpc(root_path)).await?;
@@ -190,7 +195,7 @@ async fn check_with_roost(ctx: &Context, root_path: &str, digest: MigrationDiges
     }
 }
 
-async fn compare_settings(api: &MigrationApi<'_>, summary: &mut MigrationSummary) -> Result<(), CtlError> {
+pub(super) async fn compare_settings(api: &MigrationApi<'_>, summary: &mut MigrationSummary) -> Result<(), CtlError> {
     summary.preflight.check_with_leader(api, &summary.report.needs, !summary.sessions.is_empty()).await
 }
 

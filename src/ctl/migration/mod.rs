@@ -1,6 +1,6 @@
 //! `roostctl import milvus` and `roostctl export milvus`. The `roost-migration` crate converts the metadata, and this
 //! module transfers it: `source` and `batches` prepare an import into Roost, and `target` writes an export to etcd.
-//! `fence` keeps Milvus from starting on the etcd that an import has left behind.
+//! `fence` lets Milvus start again on the etcd that an import has left behind. `live` is `roostctl migrate`.
 
 mod api;
 mod batches;
@@ -10,7 +10,9 @@ mod etcd_args;
 pub mod export;
 mod fence;
 pub mod import;
+pub mod live;
 mod meter;
+mod move_status;
 mod preflight;
 mod source;
 mod status;

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use roost_migration::KvSource;
+use roost_migration::fence::Fence;
+use roost_migration::source::pages::{self, PageReader};
 use roost_migration::source::{EtcdSnapshot, SortedKeys, SortedWriter};
 use roost_state_machine::pb::etcd::api::RangeRequest;
 use roost_state_machine::pb::etcd::kv::KeyValue;
 
 use super::counter::ServerIdCounter;
-use super::fence::Fence;
 use super::meter::ProgressMeter;
 use super::{etcd_args, file_error, prefixes};
 use crate::etcd::client::{EtcdCallError, EtcdClient};
-use crate::etcd::pages::{self, PageReader};
 use crate::exit::{CtlError, one_line};
 use crate::output::{note, warn};
 

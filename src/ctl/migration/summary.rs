@@ -17,6 +17,8 @@ pub enum MigrationResult {
     /// A dry run found nothing that blocks the migration.
     Checked,
     Refused,
+    /// A live move has begun.
+    Started,
     Done,
     /// An earlier run already completed the same migration.
     DoneBefore,
@@ -102,6 +104,7 @@ impl Report for MigrationSummary {
             }
             MigrationResult::Checked => "checked; nothing was changed (dry run)",
             MigrationResult::Refused => "refused",
+            MigrationResult::Started => "started: restart each process of Milvus with Roost as its etcd",
             MigrationResult::Done if self.resumed => "done, after an earlier attempt",
             MigrationResult::Done => "done",
             MigrationResult::DoneBefore => "done before; nothing was changed",

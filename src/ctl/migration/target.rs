@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures::future::try_join_all;
 use roost_migration::KvSource;
 use roost_migration::source::SortedKeys;
+use roost_migration::source::pages::PageReader;
 use roost_state_machine::pb::etcd::api::request_op::Request as Op;
 use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
@@ -17,7 +18,6 @@ use super::diff::{DiffScanner, KeyDiff};
 use super::meter::ProgressMeter;
 use super::{file_error, prefixes};
 use crate::etcd::client::{EtcdCallError, EtcdClient};
-use crate::etcd::pages::PageReader;
 use crate::exit::CtlError;
 use crate::output::warn;
 

@@ -18,7 +18,7 @@ const ROOT_ID_KEY: &str = "kv/gid/idTimestamp";
 const ID_KEYS: [&str; 3] = [ROOT_ID_KEY, "kv/querycoord-id-allocator/idTimestamp", "meta/idTimestamp"];
 const NS_PER_MS: u64 = 1_000_000;
 
-pub(super) fn keys(root_path: &str) -> Vec<String> {
+pub(crate) fn keys(root_path: &str) -> Vec<String> {
     ID_KEYS.iter().chain(&[TSO_KEY]).map(|path| format!("{root_path}/{path}")).collect()
 }
 

@@ -15,6 +15,7 @@ use roost_state_machine::state::keyspace::woodpecker::is_under_root;
 use crate::kinds::{Action, KeyKind};
 use crate::{KvSink, MetaKv, MigrationError, MigrationReport, RecordSink, Result};
 
+pub(crate) use counters::keys as counter_keys;
 pub use node_keys::prefixes;
 pub(crate) use wals::Wals;
 

@@ -105,6 +105,18 @@ fn segment_ids(tasks: &[ImportTaskV2]) -> impl Iterator<Item = i64> {
     tasks.iter().flat_map(|task| task.segment_i_ds.iter().chain(&task.sorted_segment_i_ds)).copied()
 }
 
+/// Returns the segments of all jobs but the completed ones.
+pub(super) fn unfinished_segments(meta: &MetaKv<'_>) -> Result<Vec<i64>> {
+    let mut tasks = read_tasks(meta)?;
+    for entry in meta.scan(path::IMPORT_JOBS) {
+        let job: ImportJob = entry?.decode()?;
+        if job.state() == ImportJobState::Completed {
+            tasks.remove(&job.job_id);
+        }
+    }
+    Ok(tasks.values().flat_map(|tasks| segment_ids(tasks)).collect())
+}
+
 /// Whether Milvus has made any segment visible. That is a job's last step, after all segments are sorted and indexed.
 fn is_visible(old: &ImportJob, tasks: &[ImportTaskV2], lineage: &Lineage) -> bool {
     let mut segments = segment_ids(tasks).filter_map(|id| lineage.get(id));

@@ -27,6 +27,17 @@ pub(crate) use import::import;
 pub(crate) use jobs::is_two_phase;
 pub(crate) use path::KINDS;
 
+use crate::{MetaKv, MigrationReport, Result};
+
+/// Returns the segments whose import depends on unfinished work, and not only on their own keys and their lineage.
+pub(crate) fn segments_of_tasks(meta: &MetaKv<'_>) -> Result<Vec<i64>> {
+    let mut ids = jobs::unfinished_segments(meta)?;
+    for task in tasks::pending_compactions(meta, &mut MigrationReport::default())? {
+        ids.extend([task.input_segments, task.tmp_segments, task.result_segments].concat());
+    }
+    Ok(ids)
+}
+
 // Labels of the counts in import and export reports.
 const SEGMENTS: &str = "segments";
 const DROPPED_SEGMENTS: &str = "dropped segments";

@@ -15,8 +15,8 @@ use super::{GROUPS, LOADED_PARTITIONS, LOADS, OLD_REPLICAS, REPLICAS};
 use crate::catalog::{Catalog, LiveCollection};
 use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
-/// The resource group of each replica, by collection id and replica id.
-type Replicas = BTreeMap<i64, BTreeMap<i64, String>>;
+/// By collection id and replica id.
+type Replicas = BTreeMap<i64, BTreeMap<i64, query::Replica>>;
 
 struct Importer<'a> {
     meta: &'a MetaKv<'a>,
@@ -52,11 +52,11 @@ fn read_replicas(meta: &MetaKv<'_>) -> Result<Replicas> {
     let mut replicas = Replicas::new();
     for entry in meta.scan(OLD_REPLICAS) {
         let old: milvus::ReplicaInfo = entry?.decode()?;
-        replicas.entry(old.collection_id).or_default().insert(old.replica_id, String::new());
+        replicas.entry(old.collection_id).or_default().insert(old.replica_id, query::Replica::default());
     }
     for entry in meta.scan(REPLICAS) {
         let replica: query::Replica = entry?.decode()?;
-        replicas.entry(replica.collection_id).or_default().insert(replica.id, replica.resource_group);
+        replicas.entry(replica.collection_id).or_default().insert(replica.id, replica);
     }
     Ok(replicas)
 }
@@ -94,9 +94,11 @@ impl Importer<'_> {
             self.report.unfinished.add(format!("{label} begins again"));
         }
         let mut row = to_load(collection, info, &loaded)?;
+        let stored = self.replicas.get(&info.collection_id).filter(|stored| stored.len() > 1);
+        let replicas = stored.into_iter().flatten().map(|(id, replica)| replica_nodes(*id, replica)).collect();
         row.replicas = self.take_replicas(&label, info);
         self.report.count("loads");
-        self.add(&label, Kind::Load(Load { row: Some(row), was_complete }))
+        self.add(&label, Kind::Load(Load { row: Some(row), was_complete, replicas }))
     }
 
     fn loaded_partitions(&mut self, collection: &LiveCollection) -> Result<BTreeSet<i64>> {
@@ -117,10 +119,10 @@ impl Importer<'_> {
         if stored.is_empty() {
             self.report.changed.add(format!("{label} has lost its replicas, and gets new ones in {DEFAULT_GROUP}"));
             let count = usize::try_from(info.replica_number).unwrap_or(1);
-            stored.resize(count.min(MAX_REPLICAS), (0, String::new()));
+            stored.resize(count.min(MAX_REPLICAS), (0, query::Replica::default()));
         }
         let mut replicas = Vec::new();
-        for (id, group) in stored {
+        for (id, query::Replica { resource_group: group, .. }) in stored {
             if !group.is_empty() && !self.groups.contains(&group) {
                 self.report.changed.add(format!("{label} moves from the missing group {group} to {DEFAULT_GROUP}"));
             }
@@ -130,6 +132,20 @@ impl Importer<'_> {
         }
         replicas
     }
+}
+
+/// The nodes that a replica is giving up still have its data.
+fn replica_nodes(id: i64, replica: &query::Replica) -> store::ServingReplica {
+    store::ServingReplica {
+        id,
+        nodes: sorted(replica.nodes.iter().chain(&replica.ro_nodes)),
+        streaming_nodes: sorted(replica.rw_sq_nodes.iter().chain(&replica.ro_sq_nodes)),
+        delegators: Vec::new(),
+    }
+}
+
+fn sorted<'a>(nodes: impl IntoIterator<Item = &'a i64>) -> Vec<i64> {
+    nodes.into_iter().copied().collect::<BTreeSet<i64>>().into_iter().collect()
 }
 
 /// Converts a load without its replicas. For a collection load, `partitions` lists the partitions that are not loaded.
@@ -151,6 +167,7 @@ fn to_load(collection: &LiveCollection, info: &CollectionLoadInfo, loaded: &BTre
         created_ts: ts,
         updated_ts: ts,
         requested_ts: 0,
+        is_adopted: false,
         numbered: info.user_specified_replica_mode,
     })
 }
@@ -167,5 +184,6 @@ fn loaded_fields(collection: &LiveCollection, load_fields: &[i64]) -> Result<Vec
 fn to_group(stored: &query::ResourceGroup) -> store::ResourceGroup {
     let requests = if stored.name == DEFAULT_GROUP { 0 } else { stored.capacity };
     let legacy_config = GroupConfig { requests, limits: stored.capacity, ..GroupConfig::default() };
-    stored.config.as_ref().map_or(legacy_config, GroupConfig::from).to_row(&stored.name)
+    let row = stored.config.as_ref().map_or(legacy_config, GroupConfig::from).to_row(&stored.name);
+    store::ResourceGroup { nodes: sorted(&stored.nodes), ..row }
 }

@@ -1,6 +1,9 @@
+//! Reads an etcd in pages.
+//!
 //! Reads etcd snapshots and Roost snapshots into sorted temporary files, because they may not fit into memory.
 
 mod bolt;
+pub mod pages;
 mod snapshot;
 mod sorted;
 mod sorter;

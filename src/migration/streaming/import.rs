@@ -7,7 +7,9 @@ use roost_state_machine::pb::migration::record::Subject;
 use roost_state_machine::pb::migration::streaming_record::Kind;
 use roost_state_machine::pb::migration::{PChannel, PChannels, StreamingRecord};
 use roost_state_machine::pb::store;
-use roost_state_machine::pb::streaming::{CChannelMeta, PChannelMeta, ReplicateConfigurationMeta, StreamingVersion};
+use roost_state_machine::pb::streaming::{
+    CChannelMeta, PChannelMeta, PChannelMetaState, ReplicateConfigurationMeta, StreamingVersion,
+};
 use roost_state_machine::state::streaming::pchannel::FIRST_TERM;
 
 use super::{
@@ -80,16 +82,18 @@ fn check_version(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<()> 
     Ok(())
 }
 
-/// Node assignments are not imported, because all nodes have stopped.
 fn read_pchannels(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<PChannels> {
     let mut by_name = BTreeMap::new();
     for entry in meta.scan(PCHANNELS) {
         let entry = entry?;
         let stored: PChannelMeta = entry.decode()?;
+        let is_unavailable = stored.state() != PChannelMetaState::PchannelMetaStateAssigned;
         let info = stored.channel.filter(|info| info.name == entry.suffix());
         let info = info.ok_or_else(|| entry.damaged("it names another pchannel"))?;
         let last_assigned_ms = stored.last_assign_timestamp_seconds.saturating_mul(1000);
-        by_name.insert(info.name.clone(), PChannel { name: info.name, term: info.term, last_assigned_ms });
+        let owner = stored.node.map(|node| store::StreamingNode { server_id: node.server_id, address: node.address });
+        let pchannel = PChannel { name: info.name.clone(), term: info.term, last_assigned_ms, owner, is_unavailable };
+        by_name.insert(info.name, pchannel);
         report.count("pchannels");
     }
     let control = get_either(meta, CONTROL_CHANNEL, OLD_CONTROL_CHANNEL)?;
@@ -99,7 +103,7 @@ fn read_pchannels(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<PCh
     };
     // Milvus persists a pchannel only on its first assignment, so the control pchannel may have no key yet.
     if !control_channel.is_empty() && !by_name.contains_key(&control_channel) {
-        let initial = PChannel { name: control_channel.clone(), term: FIRST_TERM, last_assigned_ms: 0 };
+        let initial = PChannel { name: control_channel.clone(), term: FIRST_TERM, ..PChannel::default() };
         by_name.insert(control_channel.clone(), initial);
     }
     Ok(sort_pchannels(by_name, control_channel))

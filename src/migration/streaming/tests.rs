@@ -141,7 +141,7 @@ fn only_a_configuration_without_a_topology_moves() {
 
 #[test]
 fn the_state_refuses_a_second_list_of_pchannels() {
-    let pchannels = vec![PChannel { name: "p_0".into(), term: 3, last_assigned_ms: 0 }];
+    let pchannels = vec![PChannel { name: "p_0".into(), term: 3, ..PChannel::default() }];
     let record = PChannels { prefix: "p".into(), pchannels, control_channel: "p_0".into() };
     let record = Subject::Streaming(StreamingRecord { kind: Some(Kind::Pchannels(record)) });
     let refusal = testing::migration::import(&mut World::default(), ROOT, vec![record.clone(), record]).unwrap_err();

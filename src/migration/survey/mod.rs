@@ -66,3 +66,11 @@ pub(crate) fn run(meta: &MetaKv<'_>, wals: &cluster::Wals, report: &mut Migratio
     }
     Ok(())
 }
+
+/// Whether only Milvus' coordinator writes this key, and Roost has its content in tables of its own.
+pub fn is_coordinator_key(root_path: &str, key: &[u8]) -> bool {
+    let is_counter = cluster::counter_keys(root_path).iter().any(|counter| counter.as_bytes() == key);
+    let path = key.strip_prefix(format!("{root_path}/meta/").as_bytes());
+    let action = path.filter(|path| !path.starts_with(b"session/")).and_then(|path| KeyKinds::all().action(path));
+    is_counter || action.is_some()
+}

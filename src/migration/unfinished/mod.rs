@@ -28,7 +28,7 @@ use crate::kinds::{Action, KeyKind};
 use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
 pub(crate) use export::export;
-use overlay::Overlay;
+pub(crate) use overlay::Overlay;
 use task::{Outcome, TASKS, Task};
 
 pub(crate) const KINDS: &[KeyKind] =
@@ -47,7 +47,7 @@ pub(crate) fn replay<'a>(meta: &MetaKv<'a>, report: &mut MigrationReport) -> Res
     for entry in meta.scan(TASKS) {
         let entry = entry?;
         let stored: BroadcastTask = entry.decode()?;
-        if matches!(stored.state(), BroadcastTaskState::Tombstone | BroadcastTaskState::Done) {
+        if is_finished(&stored) {
             report.skip("broadcasts that are finished");
             continue;
         }
@@ -68,6 +68,23 @@ pub(crate) fn replay<'a>(meta: &MetaKv<'a>, report: &mut MigrationReport) -> Res
         }
     }
     Ok(state)
+}
+
+fn is_finished(task: &BroadcastTask) -> bool {
+    matches!(task.state(), BroadcastTaskState::Tombstone | BroadcastTaskState::Done)
+}
+
+/// Names the broadcasts that the coordinator has not finished.
+pub(crate) fn open_broadcasts(meta: &MetaKv<'_>) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in meta.scan(TASKS) {
+        let entry = entry?;
+        let stored: BroadcastTask = entry.decode()?;
+        if !is_finished(&stored) {
+            names.push(Task::new(&entry, stored)?.name());
+        }
+    }
+    Ok(names)
 }
 
 fn replay_task(keys: &mut Overlay<'_>, task: &Task, report: &mut MigrationReport) -> Result<Outcome> {

@@ -18,6 +18,11 @@ impl<'a> Overlay<'a> {
         Overlay { base, changes: BTreeMap::new() }
     }
 
+    /// Takes full keys.
+    pub(crate) fn with_changes(base: MetaKv<'a>, changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>) -> Self {
+        Overlay { base, changes }
+    }
+
     pub(super) fn get(&self, path: &str) -> Result<Option<KvEntry>> {
         MetaKv::new(self, self.base.root_path).get(path)
     }

@@ -6,6 +6,7 @@ use std::io;
 
 use roost_cluster::leader::Leader;
 use roost_state_machine::pb::common::MsgType;
+use roost_state_machine::pb::common::MsgType::{CreatePartition, DropPartition};
 use roost_state_machine::state::access::{AccessEvent, stand_in};
 use roost_state_machine::state::{Event, View};
 
@@ -45,13 +46,9 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
         Event::AliasDropped { database_id, collection_id, name } => {
             evict_collection(view, MsgType::DropAlias, *database_id, *collection_id, name)?
         }
-        Event::PartitionCreated { collection_id, name, .. } => {
-            evict_partition(view, MsgType::CreatePartition, *collection_id, name)?
-        }
+        Event::PartitionCreated { collection_id: id, name, .. } => evict_partition(view, CreatePartition, *id, name)?,
         Event::PartitionAnnounced { collection_id, partition_id: id } => evict_announced(view, *collection_id, *id)?,
-        Event::PartitionDropped { collection_id, name, .. } => {
-            evict_partition(view, MsgType::DropPartition, *collection_id, name)?
-        }
+        Event::PartitionDropped { collection_id: id, name, .. } => evict_partition(view, DropPartition, *id, name)?,
         Event::LoadChanged { collection_id } => evict_load(MsgType::LoadCollection, *collection_id),
         Event::LoadEnded { collection_id } => evict_load(MsgType::ReleaseCollection, *collection_id),
         Event::ServingChanged { collection_id: Event::CLUSTER_WIDE } => Vec::new(),
@@ -79,6 +76,7 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
         | Event::CollectionSnapshotsChanged { .. }
         | Event::SettingChanged { .. }
         | Event::MigrationChanged
+        | Event::MoveChanged
         | Event::DelegatorWithdrawn
         | Event::GarbageChanged => Vec::new(),
     })
@@ -138,6 +136,7 @@ pub fn is_irrelevant(event: &Event) -> bool {
             | Event::FileResourcesChanged
             | Event::SettingChanged { .. }
             | Event::MigrationChanged
+            | Event::MoveChanged
             | Event::GarbageChanged
     )
 }

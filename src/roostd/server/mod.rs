@@ -168,7 +168,8 @@ pub async fn run(
     // The ingress allows HTTP/1 only for Milvus' REST API and etcd's HTTP endpoints.
     let json =
         node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
-    let client = JsonLayer(json).wrap(ingress(ListenerKind::Client).wrap(client.prepare()));
+    let client =
+        JsonLayer(json).wrap(ingress(ListenerKind::Client).wrap(node.live_move.layer().wrap(client.prepare())));
     let client = tokio::spawn(listeners.client.serve(client, stopped(&call_shutdown)));
 
     let internal = ingress(ListenerKind::Internal).wrap(services::internal(&node, health).prepare());

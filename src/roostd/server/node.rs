@@ -11,6 +11,7 @@ use roost_cluster::rpc::ClusterSecretLayer;
 use roost_cluster::rpc::component::Component;
 use roost_config::Config;
 use roost_datacoord::DataCoord;
+use roost_live_move::LiveMoveService;
 use roost_milvus::access::{AccessGuard, PasswordHasher};
 use roost_milvus::nodes::TargetCheckLayer;
 use roost_milvus::quota::RateLimiter;
@@ -45,6 +46,7 @@ pub struct ServerNode {
     /// The client listener serves `gateway` and `etcd`.
     pub(super) gateway: Gateway,
     pub(super) etcd: Arc<EtcdComponent>,
+    pub(super) live_move: LiveMoveService,
     pub(super) ingress: Arc<Ingress>,
     pub(super) operators: OperatorLayer,
     pub(super) internal_secret: ClusterSecretLayer,
@@ -75,7 +77,9 @@ impl ServerNode {
         let workers = WorkerSessions::new(&services, config, etcd.publish, call_shutdown.clone());
         let etcd = Arc::new(EtcdComponent::new(&services, etcd, host));
         let timestamps = Arc::new(TsoComponent::new(&services));
-        let others: [Arc<dyn Component>; 6] = [
+        let live_move = LiveMoveService::new(&services, config);
+        let others: [Arc<dyn Component>; 7] = [
+            Arc::new(live_move.clone()),
             timestamps.clone(),
             Arc::new(AccessControl::new(&services)),
             Arc::new(workers),
@@ -116,6 +120,7 @@ impl ServerNode {
             timestamps,
             gateway,
             etcd,
+            live_move,
             ingress,
             stop_calls,
             call_shutdown,
@@ -133,6 +138,7 @@ impl ServerNode {
         let normal = self.components.iter().flat_map(|component| component.leader_tasks()).collect();
         let mut importing = self.timestamps.leader_tasks();
         importing.push(Arc::new(ImportTask));
+        importing.push(self.live_move.task());
         LeaderTasks { normal, importing }
     }
 }

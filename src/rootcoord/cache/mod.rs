@@ -341,6 +341,7 @@ impl Invalidation {
             | Event::CollectionSnapshotsChanged { .. }
             | Event::SettingChanged { .. }
             | Event::MigrationChanged
+            | Event::MoveChanged
             | Event::GarbageChanged
             | Event::DelegatorWithdrawn
             | Event::ServingChanged { .. } => Invalidation::default(),

@@ -32,6 +32,7 @@
 //! | 0x0c | backup book           |                             | `BackupBook`     |
 //! | 0x0d | backup                | name                        | `Backup`         |
 //! | 0x0e | operator              | name                        | `Operator`       |
+//! | 0x0f | live move             |                             | `migration.LiveMove` |
 //! | 0x10 | session               | node u64                    | `Session`        |
 //! | 0x11 | reply                 | node, boot, sequence u64    | `StoredReply`    |
 //! | 0x12 | retired               | node, boot u64              | `RetiredReplies` |
@@ -84,6 +85,7 @@
 //! | 0x60 | key space             |                             | `KeySpace`       |
 //! | 0x61 | lease                 | id i64                      | `Lease`          |
 //! | 0x62 | lease's key           | lease i64, key bytes        | `Present`        |
+//! | 0x63 | moved key             | the key's bytes             | `mvccpb.KeyValue` |
 //! | 0x80 | index                 | collection, index i64       | `Index`          |
 //! | 0x90 | load                  | collection i64              | `Load`           |
 //! | 0x91 | serving               | collection i64              | `Serving`        |

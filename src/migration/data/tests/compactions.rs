@@ -4,7 +4,7 @@ use roost_state_machine::pb::data::{CompactionTask, CompactionTaskState as State
 
 use super::*;
 
-fn put_task(keys: &mut KeyMap, kind: CompactionType, state: State, inputs: &[i64], results: &[i64]) {
+pub(super) fn put_task(keys: &mut KeyMap, kind: CompactionType, state: State, inputs: &[i64], results: &[i64]) {
     let task = CompactionTask {
         plan_id: 900,
         collection_id: COLLECTION,

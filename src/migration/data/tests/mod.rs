@@ -3,6 +3,7 @@
 mod compactions;
 mod damage;
 mod jobs;
+mod live_move;
 mod rollback;
 mod segments;
 mod snapshots;

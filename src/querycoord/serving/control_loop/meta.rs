@@ -56,6 +56,9 @@ impl CollectionMeta {
 
     /// Returns the load's creation time in Unix nanoseconds, which is comparable with target versions.
     pub fn load_started(&self) -> i64 {
+        if self.load.is_adopted {
+            return 0;
+        }
         i64::try_from(Duration::from_millis(physical_ms(self.load.created_ts)).as_nanos()).unwrap_or_default()
     }
 

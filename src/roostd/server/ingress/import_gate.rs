@@ -14,7 +14,8 @@ use roost_state_machine::state::cluster::migration;
 use tokio::sync::watch;
 
 /// Path prefixes that pass the closed gate. Operators and peers need them, and they expose no imported data.
-pub(in crate::server) const ALLOWED_PREFIXES: [&str; 11] = [
+pub(in crate::server) const ALLOWED_PREFIXES: [&str; 12] = [
+    "/roost.migration.v1.LiveMoves/",
     "/roost.migration.v1.Migration/",
     "/roost.admin.v1.Admin/",
     "/roost.monitor.v1.Monitor/",
@@ -43,12 +44,15 @@ pub struct ImportGate {
     raft: Arc<dyn RaftNode>,
     /// A copy of `ImportStage::is_importing` that needs no lock.
     is_closed: AtomicBool,
+    /// Whether the etcd API goes to Milvus' etcd, so that its calls may pass.
+    is_forwarding: AtomicBool,
     stage: watch::Sender<ImportStage>,
 }
 
 impl ImportGate {
     pub(super) fn new(raft: Arc<dyn RaftNode>) -> Arc<Self> {
-        let gate = ImportGate { raft, is_closed: AtomicBool::new(false), stage: watch::Sender::default() };
+        let gate =
+            ImportGate { raft, is_closed: false.into(), is_forwarding: false.into(), stage: watch::Sender::default() };
         gate.refresh();
         Arc::new(gate)
     }
@@ -72,6 +76,7 @@ impl ImportGate {
         let Ok(import) = self.import() else { return };
         let current =
             ImportStage { is_importing: import.blocks_serving(), since_ms: import.began_ms.max(import.ended_ms) };
+        self.is_forwarding.store(import.is_forwarding(), Ordering::Release);
         self.is_closed.store(current.is_importing, Ordering::Release);
         self.stage.send_if_modified(|stage| std::mem::replace(stage, current) != current);
     }
@@ -82,6 +87,10 @@ impl ImportGate {
 
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire) || !self.raft.has_served_version()
+    }
+
+    pub(super) fn is_forwarding(&self) -> bool {
+        self.is_forwarding.load(Ordering::Acquire)
     }
 
     /// Returns `None` if the gate has opened. Catches up first: once a caller has seen that, every node must serve.

@@ -50,7 +50,9 @@ impl Ingress {
         record: Option<&CallRecord>,
     ) -> Response<Body> {
         let uri = request.uri().clone();
-        if let Some(error) = self.check_import_gate(uri.path()).await {
+        if !self.is_forwarded(uri.path(), None)
+            && let Some(error) = self.check_import_gate(uri.path()).await
+        {
             return error;
         }
         let operator = request.extensions().get::<AuthenticatedOperator>().cloned();
@@ -63,8 +65,15 @@ impl Ingress {
         }
         let response = self.serve(side, inner, request, method, record).await;
         let response = self.end_on_detach(method, self.end_on_revocation(operator, uri.path(), response));
+        if self.is_forwarded(uri.path(), Some(&response)) {
+            return trailers_only_on_error(response);
+        }
         // Check again, because a lagging node may have learned of an import at the call's read barrier.
         trailers_only_on_error(self.check_import_gate(uri.path()).await.unwrap_or(response))
+    }
+
+    fn is_forwarded(&self, path: &str, response: Option<&Response<Body>>) -> bool {
+        self.import_gate.is_forwarding() && roost_live_move::passes_gate(path, response)
     }
 
     /// Returns an error response if the gate blocks this call.

@@ -89,6 +89,8 @@ fn check_keys(checker: &mut Checker<'_>) {
         Ok(())
     });
     checker.count(&LEASES);
+    checker.count(&LIVE_MOVE);
+    checker.count(&MOVED_KEYS);
     checker.for_each(&LEASE_KEYS, |row, (lease, key), _| {
         let has_lease = keyspace::current_row(row.read, key)?.is_some_and(|value| value.lease == *lease);
         row.require(has_lease, "the key is missing or has another lease");

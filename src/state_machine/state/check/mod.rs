@@ -25,6 +25,19 @@ pub use report::{CheckFinding, CheckReport, MAX_FINDINGS};
 
 /// Runs all checks on a consistent view, until `should_stop` returns true. Fails only if the storage fails.
 pub fn run(read: &dyn Read, should_stop: &dyn Fn() -> bool) -> io::Result<CheckReport> {
+    run_with(read, should_stop, segments::check)
+}
+
+/// Leaves out the checks whose time grows with the number of segments.
+pub fn run_without_segments(read: &dyn Read) -> io::Result<CheckReport> {
+    run_with(read, &|| false, |_| {})
+}
+
+fn run_with(
+    read: &dyn Read,
+    should_stop: &dyn Fn() -> bool,
+    check_segments: fn(&mut Checker<'_>),
+) -> io::Result<CheckReport> {
     let mut checker = Checker::new(read, should_stop);
     cluster::check(&mut checker);
     catalog::check(&mut checker);
@@ -34,7 +47,7 @@ pub fn run(read: &dyn Read, should_stop: &dyn Fn() -> bool) -> io::Result<CheckR
     history::check(&mut checker);
     access::check(&mut checker);
     streaming::check(&mut checker);
-    segments::check(&mut checker);
+    check_segments(&mut checker);
     tasks::check(&mut checker);
     checker.finish()
 }

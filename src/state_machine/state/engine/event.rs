@@ -183,6 +183,8 @@ pub enum Event {
     },
     /// A migration from Milvus started or ended. Anything may have changed, so subscribers are told to reload instead.
     MigrationChanged,
+    /// A live move from Milvus has another stage, or another way to its etcd.
+    MoveChanged,
 }
 
 /// The keys that one command changed, in the order of the changes.

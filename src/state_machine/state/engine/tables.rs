@@ -1,6 +1,7 @@
 //! All tables of the state machine. A table's tag is the first byte of its keys, and is never reused.
 
 use super::table::{KeyName, Table};
+use crate::pb::etcd::kv;
 use crate::pb::{migration, monitor, store};
 use crate::state::access::grant_key::GrantKey;
 use crate::state::streaming::broadcast::lock_name::LockName;
@@ -21,6 +22,10 @@ pub const SETTINGS: Table<String, store::Setting> = Table::new(0x09, "setting");
 pub const MIGRATION: Table<(), migration::Import> = Table::new(0x0a, "migration");
 /// Keyed by the full key of a row that the import in progress has replaced.
 pub const REPLACED_ROWS: Table<Vec<u8>, migration::FormerRow> = Table::new(0x0b, "former row");
+/// The latest live move from Milvus.
+pub const LIVE_MOVE: Table<(), migration::LiveMove> = Table::new(0x0f, "live move");
+/// Keyed by the key's bytes. Holds the keys of Milvus' nodes during the cut of a live move.
+pub const MOVED_KEYS: Table<Vec<u8>, kv::KeyValue> = Table::new(0x63, "moved key");
 /// Keyed by name. The tag is low because an import from Milvus preserves the tables in this tag range.
 pub const OPERATORS: Table<String, store::Operator> = Table::new(0x0e, "operator");
 

@@ -1,5 +1,6 @@
 //! The multi-version key space behind the etcd v3 API: current rows, their history, compaction, leases.
 
+mod adopt;
 mod budget;
 mod checkpoint_leases;
 mod compact_history;
@@ -27,6 +28,7 @@ pub(super) mod versions;
 pub mod woodpecker;
 mod write;
 
+pub(crate) use adopt::adopt;
 pub use checkpoint_leases::CheckpointLeases;
 pub use compact_history::CompactHistory;
 pub use delete_keys::DeleteKeys;

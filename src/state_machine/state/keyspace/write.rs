@@ -169,6 +169,21 @@ impl<'w, 't> Writer<'w, 't> {
         Ok(())
     }
 
+    /// Stores a key of another etcd as it is. Its change is indexed, because its row names another revision.
+    pub fn adopt(&mut self, kv: kv::KeyValue) -> Result<(), MvccError> {
+        let rev = self.next_revision()?;
+        self.track_key(&kv.key);
+        let old = rows::current(self.txn, &kv.key)?;
+        lease::attach(self.txn, &kv.key, old.as_ref().map_or(0, |old| old.lease), kv.lease);
+        put_change(self.txn, rev, &kv, &old.as_ref().map_or_default(link_to))?;
+        let kv::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
+        let row = store::KeyRow { create_revision, mod_revision, version, value, lease, mod_sub: None };
+        self.txn.put(Space::VERSIONS, version_key(&key, rev), Vec::new());
+        self.txn.put(Space::KEYS, key, row.encode_to_vec());
+        self.events = None;
+        Ok(())
+    }
+
     pub fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,

@@ -34,7 +34,7 @@ impl Apply for WakeCollection {
         row.set_residency(Residency::Waking);
         SERVINGS.put(ctx.txn, &collection_id, &row);
         // Data that survived the release has missed changes. To a new load it is a leftover, which is never reused.
-        LOADS.put(ctx.txn, &collection_id, &store::Load { created_ts: ts, ..load });
+        LOADS.put(ctx.txn, &collection_id, &store::Load { created_ts: ts, is_adopted: false, ..load });
         ctx.events.push(Event::ServingChanged { collection_id });
         Ok(Recorded { changed: true })
     }

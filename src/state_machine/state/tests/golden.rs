@@ -312,6 +312,7 @@ fn rows() {
         reclaim_sub: 1,
         reclaimed: 6,
         lease_generation: 5,
+        adopted_at: 0,
     };
     let key_row =
         store::KeyRow { create_revision: 2, mod_revision: 4, version: 3, value: vec![1, 2], lease: 7, mod_sub: None };

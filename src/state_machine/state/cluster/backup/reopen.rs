@@ -159,7 +159,8 @@ impl ReopenCollection {
         // To a new load, what query nodes hold for the old vchannels is a leftover, which is never reused.
         if let Some(load) = LOADS.get(ctx.txn, &collection_id)? {
             load::remove(ctx.txn, collection_id)?;
-            LOADS.put(ctx.txn, &collection_id, &store::Load { created_ts: self.ts, updated_ts: self.ts, ..load });
+            let load = store::Load { created_ts: self.ts, updated_ts: self.ts, is_adopted: false, ..load };
+            LOADS.put(ctx.txn, &collection_id, &load);
             ctx.events.push(Event::LoadChanged { collection_id });
         }
         Ok(())

@@ -28,6 +28,9 @@ impl Apply for AbortMigration {
         if import.phase() == Phase::Done {
             return Err(Rejection::invalid("the import has finished, so it cannot be aborted").into());
         }
+        if import.is_forwarding() {
+            return Err(Rejection::invalid("Milvus may run through this cluster: use `roostctl migrate abort`").into());
+        }
         if import.is_in_progress() {
             MIGRATION.put(ctx.txn, &(), &Import { phase: Phase::Aborting.into(), ..import });
         }

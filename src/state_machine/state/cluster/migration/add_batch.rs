@@ -17,7 +17,7 @@ use crate::state::cluster::{id, worker};
 use crate::state::data::collection_snapshot;
 use crate::state::engine::limits::{MAX_ENTRY_BYTES, MAX_TSO_BOUND_MS};
 use crate::state::engine::reply::MigrationAck;
-use crate::state::engine::tables::{ID_COUNTER, MIGRATION};
+use crate::state::engine::tables::{ID_COUNTER, MIGRATION, MOVED_KEYS};
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Maximum size of an encoded batch. It leaves space in the Raft log entry for the caller's identity.
@@ -53,17 +53,7 @@ impl Apply for AddBatch {
         if self.number != import.applied || import.phase() != Phase::Receiving {
             return Ok(MigrationAck);
         }
-        let malformed = |error| Rejection::invalid(format!("batch {} does not decode: {error}", self.number));
-        let batch = Batch::decode(self.batch.as_slice()).map_err(malformed)?;
-        let preserved = PreservedKeys::new(&import);
-        let mut settings = Vec::new();
-        let start = ctx.events.len();
-        for (index, record) in batch.records.into_iter().enumerate() {
-            put(ctx, &mut import, &preserved, record.subject).map_err(|error| self.add_location(index, error))?;
-            settings.extend(ctx.events.drain(start..).filter(keys::is_setting_event));
-            import.records = import.records.saturating_add(1);
-        }
-        ctx.events.extend(settings);
+        put_all(ctx, &mut import, self.number, &self.batch)?;
         import.applied += 1;
         import.applied_digest =
             MigrationDigest::try_from(import.applied_digest.as_slice())?.chain(&self.batch).to_vec();
@@ -79,11 +69,30 @@ impl fmt::Display for AddBatch {
     }
 }
 
-impl AddBatch {
-    fn add_location(&self, index: usize, error: ApplyError) -> ApplyError {
-        let ApplyError::Rejected(reason) = error else { return error };
-        Rejection::invalid(format!("record {index} of batch {} is refused: {reason}", self.number)).into()
+/// Writes the records of an encoded `Batch`.
+pub(super) fn put_all(
+    ctx: &mut CommandContext<'_, '_>,
+    import: &mut Import,
+    number: u64,
+    batch: &[u8],
+) -> Result<(), ApplyError> {
+    let malformed = |error| Rejection::invalid(format!("batch {number} does not decode: {error}"));
+    let batch = Batch::decode(batch).map_err(malformed)?;
+    let preserved = PreservedKeys::new(import);
+    let mut settings = Vec::new();
+    let start = ctx.events.len();
+    for (index, record) in batch.records.into_iter().enumerate() {
+        put(ctx, import, &preserved, record.subject).map_err(|error| add_location(number, index, error))?;
+        settings.extend(ctx.events.drain(start..).filter(keys::is_setting_event));
+        import.records = import.records.saturating_add(1);
     }
+    ctx.events.extend(settings);
+    Ok(())
+}
+
+fn add_location(number: u64, index: usize, error: ApplyError) -> ApplyError {
+    let ApplyError::Rejected(reason) = error else { return error };
+    Rejection::invalid(format!("record {index} of batch {number} is refused: {reason}")).into()
 }
 
 fn put(
@@ -95,19 +104,28 @@ fn put(
     match subject {
         Some(Subject::Counters(counters)) => put_counters(ctx, import, counters),
         Some(Subject::Key(key)) => keys::put(ctx, import, preserved, key),
-        Some(Subject::Streaming(record)) => streaming::put(ctx, record),
+        Some(Subject::Streaming(record)) => streaming::put(ctx, import, record),
         Some(Subject::Catalogue(record)) => catalog::put(ctx, record),
         Some(Subject::Access(record)) => access::put(ctx, record),
         Some(Subject::Data(record)) => data::put(ctx, record),
-        Some(Subject::Serving(record)) => serving::put(ctx, record),
+        Some(Subject::Serving(record)) => serving::put(ctx, import, record),
         Some(Subject::FileResource(resource)) => file_resource::insert(ctx, &resource),
         Some(Subject::FirstUse(name)) => put_first_use(ctx, &name),
         Some(Subject::Snapshot(row)) if ctx.rules.migrates_snapshots() => {
             collection_snapshot::insert_migrated(ctx, row)
         }
-        Some(Subject::Snapshot(_)) | None => {
-            Err(Rejection::invalid("its kind is unknown: use the roostctl of this cluster's version").into())
+        Some(Subject::MovedKey(key)) if import.is_live => {
+            MOVED_KEYS.put(ctx.txn, &key.key, &key);
+            Ok(())
         }
+        Some(Subject::CopiedSegments(record)) if import.is_live => data::put_copies(ctx, record),
+        Some(Subject::OutdatedSegments(record)) if import.is_live => {
+            Ok(record.ids.iter().try_for_each(|id| data::remove_copy(ctx.txn, *id))?)
+        }
+        Some(
+            Subject::Snapshot(_) | Subject::MovedKey(_) | Subject::CopiedSegments(_) | Subject::OutdatedSegments(_),
+        )
+        | None => Err(Rejection::invalid("its kind is unknown: use the roostctl of this cluster's version").into()),
     }
 }
 

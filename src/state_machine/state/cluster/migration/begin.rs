@@ -129,6 +129,9 @@ fn conflict(current: &Import) -> Rejection {
     if current.phase() == Phase::Aborting {
         return current.not_ready();
     }
+    if current.is_live {
+        return Rejection::invalid("a live move is open: see `roostctl migrate status`");
+    }
     let Import { description, applied, batches, .. } = current;
     Rejection::invalid(format!(
         "another import is open ({description}; {applied} of {batches} batches): go on with the same keys, \

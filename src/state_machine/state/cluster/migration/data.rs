@@ -1,13 +1,14 @@
 //! Writes the segments, checkpoints and bulk imports migrated from Milvus, and queues missing sort and index tasks.
 
 use std::collections::BTreeSet;
+use std::io;
 
-use roost_machine::kv::Read;
+use roost_machine::kv::{Read, Txn};
 
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::migration::data_record::Kind;
-use crate::pb::migration::{self, BulkImport, DataRecord, Segments};
+use crate::pb::migration::{self, BulkImport, CopiedSegments, DataRecord, Segments};
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, ImportStage};
 use crate::state::catalog::collection::dialect::predates_function;
@@ -18,7 +19,9 @@ use crate::state::data::import::{self, MAX_IMPORT_FILES, MAX_IMPORT_TASKS, MAX_I
 use crate::state::data::{segment, task};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{CHECKPOINTS, COLLECTIONS, PARTITION_STATS, PARTITIONS, SEGMENT_INDEXES, SEGMENTS};
+use crate::state::engine::tables::{
+    CHECKPOINTS, COLLECTIONS, INDEX_TOTALS, PARTITION_STATS, PARTITIONS, SEGMENT_INDEXES, SEGMENTS,
+};
 use crate::state::{ApplyError, CommandContext, LOGICAL_BITS};
 
 pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: DataRecord) -> Result<(), ApplyError> {
@@ -79,32 +82,18 @@ fn put_segment(
     record: migration::Segment,
 ) -> Result<(), ApplyError> {
     record.validate()?;
-    let mut row = record.row.unwrap_or_default();
+    let row = record.row.unwrap_or_default();
     let files = record.files.unwrap_or_default();
-    if SEGMENTS.get(ctx.txn, &row.id)?.is_some() {
-        return Err(invalid(format!("the segment {} exists already", row.id)));
-    }
+    check_is_new(ctx.txn, &row)?;
     let is_dropped = row.state() == SegmentState::Dropped;
     if row.collection_id != collection.id || !(is_dropped || collection.can_hold(ctx.txn, &row)?) {
         return Err(invalid(format!("the collection, partition or vchannel of segment {} does not exist", row.id)));
     }
-    if is_dropped && row.dropped_at_ms == 0 {
-        row.dropped_at_ms = ctx.now_ms;
-    }
-    let row = segment::save_files(ctx, row, &files)?;
+    let row = save_segment(ctx, row, &files)?;
     if !is_dropped && ctx.rules.derives_used_features() && predates_function(&collection.schema, &files) {
         record_use(ctx, Feature::AddFunction)?;
     }
-    let mut indexed = 0;
-    for index in &record.indexes {
-        if task::is_indexable(&row) && collection.indexes.contains(&index.index_id) {
-            task::put_index(ctx.txn, index)?;
-            indexed += 1;
-        } else {
-            // The row is kept only so that garbage collection finds its files.
-            SEGMENT_INDEXES.put(ctx.txn, &(row.id, index.index_id), index);
-        }
-    }
+    let indexed = put_builds(ctx.txn, &row, &record.indexes, &collection.indexes)?;
     // Queueing tasks rereads the collection and the file list, so skip it for complete segments, which most are.
     let is_complete = row.sorted
         && indexed == collection.indexes.len()
@@ -112,7 +101,79 @@ fn put_segment(
     if is_complete { Ok(()) } else { task::enqueue_next(ctx, &row) }
 }
 
+fn check_is_new(read: &dyn Read, row: &store::Segment) -> Result<(), ApplyError> {
+    match SEGMENTS.get(read, &row.id)? {
+        Some(_) => Err(invalid(format!("the segment {} exists already", row.id))),
+        None => Ok(()),
+    }
+}
+
+fn save_segment(
+    ctx: &mut CommandContext<'_, '_>,
+    mut row: store::Segment,
+    files: &store::SegmentFiles,
+) -> io::Result<store::Segment> {
+    if row.state() == SegmentState::Dropped && row.dropped_at_ms == 0 {
+        row.dropped_at_ms = ctx.now_ms;
+    }
+    segment::save_files(ctx, row, files)
+}
+
+/// Returns how many of the collection's indexes the segment has.
+fn put_builds(
+    txn: &mut Txn<'_>,
+    row: &store::Segment,
+    builds: &[store::SegmentIndex],
+    index_ids: &BTreeSet<i64>,
+) -> io::Result<usize> {
+    let mut indexed = 0;
+    for build in builds {
+        if task::is_indexable(row) && index_ids.contains(&build.index_id) {
+            task::put_index(txn, build)?;
+            indexed += 1;
+        } else {
+            // The row is kept only so that garbage collection finds its files.
+            SEGMENT_INDEXES.put(txn, &(row.id, build.index_id), build);
+        }
+    }
+    Ok(indexed)
+}
+
+/// Writes segments ahead of their collection.
+pub(super) fn put_copies(ctx: &mut CommandContext<'_, '_>, record: CopiedSegments) -> Result<(), ApplyError> {
+    let index_ids = BTreeSet::from_iter(record.index_ids);
+    for segment in record.segments {
+        segment.validate()?;
+        let row = segment.row.unwrap_or_default();
+        check_is_new(ctx.txn, &row)?;
+        let row = save_segment(ctx, row, &segment.files.unwrap_or_default())?;
+        put_builds(ctx.txn, &row, &segment.indexes, &index_ids)?;
+    }
+    Ok(())
+}
+
+/// Deletes a segment that a live move has written, and its share of all totals.
+pub(super) fn remove_copy(txn: &mut Txn<'_>, id: i64) -> io::Result<()> {
+    let Some(mut row) = SEGMENTS.get(txn, &id)? else { return Ok(()) };
+    row.set_state(SegmentState::Dropped);
+    segment::write(txn, &row)?;
+    for build in SEGMENT_INDEXES.rows(txn, &id, None, usize::MAX)? {
+        SEGMENT_INDEXES.delete(txn, &(id, build.index_id));
+        // The index may never arrive, if Milvus has dropped it.
+        let key = (row.collection_id, build.index_id);
+        if INDEX_TOTALS.get(txn, &key)?.is_some_and(|totals| totals.finished_segments + totals.failed_segments <= 0) {
+            INDEX_TOTALS.delete(txn, &key);
+        }
+    }
+    segment::remove(txn, &row)
+}
+
 impl migration::Segment {
+    /// Whether the segment lacks the output of a function that was added to its collection later.
+    pub fn predates_function(&self, schema: &CollectionSchema) -> bool {
+        self.files.as_ref().is_some_and(|files| predates_function(schema, files))
+    }
+
     /// Checks everything that does not depend on other records.
     pub fn validate(&self) -> Result<(), Rejection> {
         let row = self.row.as_ref().ok_or_else(|| Rejection::invalid("a segment has no row"))?;

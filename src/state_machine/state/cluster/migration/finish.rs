@@ -36,26 +36,12 @@ impl Apply for FinishMigration {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<MigrationAck, ApplyError> {
-        let digest = self.digest;
-        let import =
-            Import { phase: Phase::Done.into(), ended_ms: ctx.now_ms, ..super::find_verifying(ctx.txn, digest)? };
-        // The TSO does not serve during a migration, and restarts at this bound afterwards.
+        let import = super::find_verifying(ctx.txn, self.digest)?;
         let imported_ms = import.counters.unwrap_or_default().tso_bound_ms;
-        let bound_ms = TSO_BOUND.get_or_default(ctx.txn, &())?.bound_ms.max(imported_ms);
-        TSO_BOUND.put(ctx.txn, &(), &TsoBound { bound_ms });
-        garbage::claim_migrated_files(
-            ctx,
-            import.first_id,
-            imported_ms.saturating_add(WRITE_GRACE_MS).min(import.began_ms),
-        )?;
-        garbage::replace_hold(ctx, HOLD_IMPORTED)?;
-        history::restart(ctx.txn)?;
-        stash::discard(ctx.txn)?;
+        take_over(ctx, &import, imported_ms.saturating_add(WRITE_GRACE_MS).min(import.began_ms))?;
         // Have the leader check Woodpecker's metadata against the WAL files before it assigns any pchannel.
         quarantine::begin_after_handover(ctx)?;
-        super::resume_serving(ctx, &import)?;
-        let detail = format!("{} records of {}", import.records, import.description);
-        journal::event(journal::MIGRATION, "finished", digest).detail(detail).write(ctx)?;
+        record_end(ctx, import)?;
         Ok(MigrationAck)
     }
 }
@@ -64,4 +50,28 @@ impl fmt::Display for FinishMigration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "finish migration {}", self.digest)
     }
+}
+
+/// Continues Milvus' timestamps, and claims the files that have its ids and were written until `files_until_ms`.
+pub(super) fn take_over(
+    ctx: &mut CommandContext<'_, '_>,
+    import: &Import,
+    files_until_ms: u64,
+) -> Result<(), ApplyError> {
+    // The TSO does not serve during a migration, and restarts at this bound afterwards.
+    let imported_ms = import.counters.unwrap_or_default().tso_bound_ms;
+    let bound_ms = TSO_BOUND.get_or_default(ctx.txn, &())?.bound_ms.max(imported_ms);
+    TSO_BOUND.put(ctx.txn, &(), &TsoBound { bound_ms });
+    garbage::claim_migrated_files(ctx, import.first_id, files_until_ms)?;
+    garbage::replace_hold(ctx, HOLD_IMPORTED)?;
+    history::restart(ctx.txn)?;
+    Ok(stash::discard(ctx.txn)?)
+}
+
+pub(super) fn record_end(ctx: &mut CommandContext<'_, '_>, import: Import) -> Result<(), ApplyError> {
+    let import = Import { phase: Phase::Done.into(), ended_ms: ctx.now_ms, ..import };
+    super::resume_serving(ctx, &import)?;
+    let digest = MigrationDigest::try_from(import.digest.as_slice())?;
+    let detail = format!("{} records of {}", import.records, import.description);
+    Ok(journal::event(journal::MIGRATION, "finished", digest).detail(detail).write(ctx)?)
 }

@@ -1,10 +1,11 @@
 //! The etcd keys of a migration from Milvus: which it writes, and which of the cluster's own it preserves.
 
 use crate::error::Rejection;
-use crate::pb::migration::{Import, Key};
+use crate::pb::migration::{Import, Key, LiveMove};
 use crate::pb::store::KeyRow;
 use crate::state::cluster::{settings, worker};
 use crate::state::engine::limits::MAX_NAME_BYTES;
+use crate::state::engine::tables::MOVED_KEYS;
 use crate::state::keyspace::MvccError;
 use crate::state::{ApplyError, CommandContext, Event, keyspace};
 
@@ -37,12 +38,41 @@ pub(super) fn put(
         if !preserved.is_setting(&key, &row) {
             return reject("exists already");
         }
-        if row.value != value && import.kept_settings.len() < MAX_REPORTED_SETTINGS {
-            import.kept_settings.push(String::from_utf8_lossy(&key).into_owned());
-        }
+        report_kept(import, &key, &row, &value);
         return Ok(());
     }
     write_keys(ctx, vec![(key, Some(value))])
+}
+
+fn report_kept(import: &mut Import, key: &[u8], row: &KeyRow, value: &[u8]) {
+    if row.value != value && import.kept_settings.len() < MAX_REPORTED_SETTINGS {
+        import.kept_settings.push(String::from_utf8_lossy(key).into_owned());
+    }
+}
+
+/// Moves the keys that a live move has collected into the key space, except where this cluster's own value wins.
+pub(super) fn adopt(ctx: &mut CommandContext<'_, '_>, import: &mut Import, row: &LiveMove) -> Result<(), ApplyError> {
+    let preserved = PreservedKeys::new(import);
+    let mut keys = Vec::new();
+    for (key, moved) in MOVED_KEYS.page(ctx.txn, &(), None, usize::MAX)? {
+        MOVED_KEYS.delete(ctx.txn, &key);
+        let is_ahead = |own: &KeyRow| worker::parse_counter(&own.value) >= worker::parse_counter(&moved.value);
+        match keyspace::current_row(ctx.txn, &key)? {
+            Some(own) if key == preserved.counter && is_ahead(&own) => {}
+            Some(own) if preserved.is_setting(&key, &own) => report_kept(import, &key, &own, &moved.value),
+            _ => keys.push(moved),
+        }
+    }
+    let events = keyspace::adopt(ctx, row.revision, &row.leases, keys).map_err(to_apply_error)?;
+    ctx.events.extend(events.into_iter().filter(is_setting_event));
+    Ok(())
+}
+
+fn to_apply_error(error: MvccError) -> ApplyError {
+    match error {
+        MvccError::Rejected(error) => ApplyError::Rejected(Rejection::invalid(error.to_string())),
+        MvccError::Storage(error) => ApplyError::Storage(error),
+    }
 }
 
 pub(super) fn format_key(key: &[u8]) -> String {
@@ -55,10 +85,7 @@ pub(super) fn write_keys(
     changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 ) -> Result<(), ApplyError> {
     let mut events = Vec::new();
-    keyspace::write_all(ctx.txn, &mut events, ctx.now_ms, changes).map_err(|error| match error {
-        MvccError::Rejected(error) => ApplyError::Rejected(Rejection::invalid(error.to_string())),
-        MvccError::Storage(error) => ApplyError::Storage(error),
-    })?;
+    keyspace::write_all(ctx.txn, &mut events, ctx.now_ms, changes).map_err(to_apply_error)?;
     ctx.events.extend(events.into_iter().filter(is_setting_event));
     Ok(())
 }

@@ -9,6 +9,8 @@
 //!
 //! While a migration is in progress, `apply` rejects almost all other commands. Records emit no events: subscribers
 //! reload everything when a migration starts and when it ends.
+//!
+//! A move beside running nodes (`live`) uses the same records, and stays in RECEIVING until it is done.
 
 mod abort;
 mod access;
@@ -22,6 +24,7 @@ mod digest;
 mod fail;
 mod finish;
 mod keys;
+pub mod live;
 mod prepare_export;
 mod serving;
 mod stash;
@@ -62,10 +65,20 @@ commands! {
         7 => PrepareExport(PrepareExport),
         8 => CloseForExport(CloseForExport),
         9 => Reopen(ReopenAfterExport),
+        10 => StartMove(live::StartMove),
+        11 => AddMoveBatch(live::AddMoveBatch),
+        12 => HoldCalls(live::HoldCalls),
+        13 => EndCoordinator(live::EndCoordinator),
+        14 => FinishMove(live::FinishMove),
+        15 => ReleaseCalls(live::ReleaseCalls),
+        16 => RecordUnfenced(live::RecordUnfenced),
+        17 => AbortMove(live::AbortMove),
     }
 }
 
 const EXPORTED_MESSAGE: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
+const MOVING_MESSAGE: &str =
+    "the cluster only forwards the etcd API while Milvus moves onto it: see `roostctl migrate status`";
 
 /// Returns the cluster's migration state. Its phase is `None` if there is no migration.
 pub fn current(read: &dyn Read) -> io::Result<Import> {
@@ -108,6 +121,11 @@ impl Import {
         self.is_in_progress() || self.is_exported()
     }
 
+    /// Whether Milvus' nodes may depend on this cluster to reach their old etcd.
+    pub fn is_forwarding(&self) -> bool {
+        self.is_live && self.phase() == Phase::Receiving
+    }
+
     pub fn is_exported(&self) -> bool {
         self.closed_index != 0
     }
@@ -116,6 +134,7 @@ impl Import {
     pub fn status_message(&self) -> Option<String> {
         let status = match self.phase() {
             Phase::None | Phase::Done => return self.is_exported().then(|| EXPORTED_MESSAGE.to_owned()),
+            Phase::Receiving if self.is_live => return Some(MOVING_MESSAGE.to_owned()),
             Phase::Receiving => format!("{} of {} batches have arrived", self.applied, self.batches),
             Phase::Verifying => "the leader verifies it".to_owned(),
             Phase::Failed => "its verification has failed, so it must be aborted".to_owned(),

@@ -1,6 +1,9 @@
-//! Writes the resource groups and loads migrated from Milvus, without their nodes, because the old nodes never rejoin.
+//! Writes the resource groups and loads migrated from Milvus. Only in a live move do they keep their nodes.
+
+use std::time::Duration;
 
 use crate::error::Rejection;
+use crate::pb::migration::Import;
 use crate::pb::migration::serving_record::Kind;
 use crate::pb::migration::{Load, ServingRecord};
 use crate::pb::store;
@@ -47,25 +50,26 @@ fn check_load(row: &store::Load) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: ServingRecord) -> Result<(), ApplyError> {
+pub(super) fn put(ctx: &mut CommandContext<'_, '_>, import: &Import, record: ServingRecord) -> Result<(), ApplyError> {
     record.validate()?;
     match record.kind {
-        Some(Kind::Groups(list)) => list.groups.into_iter().try_for_each(|group| put_group(ctx, group)),
-        Some(Kind::Load(load)) => put_load(ctx, load.row.unwrap_or_default(), load.was_complete),
+        Some(Kind::Groups(list)) => list.groups.into_iter().try_for_each(|group| put_group(ctx, import, group)),
+        Some(Kind::Load(load)) => put_load(ctx, import, load),
         None => Ok(()),
     }
 }
 
-fn put_group(ctx: &mut CommandContext<'_, '_>, group: store::ResourceGroup) -> Result<(), ApplyError> {
+fn put_group(ctx: &mut CommandContext<'_, '_>, import: &Import, group: store::ResourceGroup) -> Result<(), ApplyError> {
     if RESOURCE_GROUPS.get(ctx.txn, &group.name)?.is_some() {
         return Err(Rejection::ResourceGroupExists { group: group.name }.into());
     }
-    let row = store::ResourceGroup { nodes: Vec::new(), ..group };
+    let row = if import.is_live { group } else { store::ResourceGroup { nodes: Vec::new(), ..group } };
     RESOURCE_GROUPS.put(ctx.txn, &row.name, &row);
     Ok(())
 }
 
-fn put_load(ctx: &mut CommandContext<'_, '_>, mut row: store::Load, was_complete: bool) -> Result<(), ApplyError> {
+fn put_load(ctx: &mut CommandContext<'_, '_>, import: &Import, load: Load) -> Result<(), ApplyError> {
+    let mut row = store::Load { is_adopted: import.is_live, ..load.row.unwrap_or_default() };
     let collection = collection::find_by_id(ctx.txn, row.collection_id)?;
     if LOADS.get(ctx.txn, &collection.id)?.is_some() {
         return Err(Rejection::invalid(format!("collection {} is loaded twice", collection.id)).into());
@@ -79,9 +83,17 @@ fn put_load(ctx: &mut CommandContext<'_, '_>, mut row: store::Load, was_complete
         prepare_replica(ctx, replica)?;
     }
     LOADS.put(ctx.txn, &collection.id, &row);
-    if was_complete {
-        let partitions = ids.into_iter().filter(|id| row.includes(*id)).collect();
-        SERVINGS.put(ctx.txn, &collection.id, &build_serving(&collection, partitions));
+    let partitions = ids.into_iter().filter(|id| row.includes(*id)).collect();
+    let mut serving = load.was_complete.then(|| build_serving(&collection, partitions));
+    if import.is_live {
+        let serving = serving.get_or_insert(store::Serving { collection_id: collection.id, ..Default::default() });
+        serving.replicas = load.replicas;
+        // The nodes have versions from the clock of Milvus' coordinator, and ignore requests with lower ones.
+        let bound = Duration::from_millis(import.counters.unwrap_or_default().tso_bound_ms);
+        serving.min_version = i64::try_from(bound.as_nanos()).unwrap_or_default();
+    }
+    if let Some(serving) = serving {
+        SERVINGS.put(ctx.txn, &collection.id, &serving);
     }
     Ok(())
 }

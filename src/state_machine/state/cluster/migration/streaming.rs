@@ -7,7 +7,7 @@ use prost::Message as _;
 use crate::error::Rejection;
 use crate::pb::common::ReplicateConfiguration;
 use crate::pb::migration::streaming_record::Kind;
-use crate::pb::migration::{Broadcast, PChannel, PChannels, StreamingRecord};
+use crate::pb::migration::{Broadcast, Import, PChannel, PChannels, StreamingRecord};
 use crate::pb::store::{self, PChannelState};
 use crate::state::catalog::{channel, name};
 use crate::state::engine::limits::{MAX_PCHANNELS, MAX_PCHANNELS_ADDED, MAX_REPLICATION_BYTES};
@@ -19,16 +19,20 @@ use crate::state::{ApplyError, ChannelNames, CommandContext, PCHANNELS};
 /// A higher term must be corrupt, and would leave the pchannel too little headroom.
 const MAX_TERM: i64 = i64::MAX / 2;
 
-pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: StreamingRecord) -> Result<(), ApplyError> {
+pub(super) fn put(
+    ctx: &mut CommandContext<'_, '_>,
+    import: &Import,
+    record: StreamingRecord,
+) -> Result<(), ApplyError> {
     match record.kind {
-        Some(Kind::Pchannels(record)) => put_pchannels(ctx, record),
+        Some(Kind::Pchannels(record)) => put_pchannels(ctx, record, import.is_live),
         Some(Kind::Replication(row)) => put_replication(ctx, row),
         Some(Kind::Broadcast(record)) => put_broadcast(ctx, record),
         None => Err(Rejection::invalid("a record of streaming is empty").into()),
     }
 }
 
-fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels) -> Result<(), ApplyError> {
+fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels, is_live: bool) -> Result<(), ApplyError> {
     record.validate()?;
     if channel::is_layout_fixed(ctx.txn)? {
         return Err(Rejection::invalid("the cluster has its pchannels already").into());
@@ -49,11 +53,17 @@ fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels) -> Result<
         ..STREAMING.get_or_default(ctx.txn, &())?
     };
     STREAMING.put(ctx.txn, &(), &streaming);
-    for PChannel { name, term, last_assigned_ms } in pchannels {
-        let state = if term == FIRST_TERM { PChannelState::Uninitialized } else { PChannelState::Unavailable };
+    for PChannel { name, term, last_assigned_ms, owner, is_unavailable } in pchannels {
+        let node = owner.filter(|_| is_live);
+        let state = match node {
+            Some(_) if !is_unavailable => PChannelState::Assigned,
+            None if term == FIRST_TERM => PChannelState::Uninitialized,
+            _ => PChannelState::Unavailable,
+        };
         let row = store::PChannel {
             name,
             term,
+            node,
             state: state.into(),
             last_assigned_ms,
             changed_ms: ctx.now_ms,

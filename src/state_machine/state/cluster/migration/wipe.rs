@@ -13,7 +13,9 @@ use crate::pb::store::KeyRow;
 use crate::state::data::garbage::{GARBAGE, OWNERSHIP, PAUSES, RUNS};
 use crate::state::engine::clock;
 use crate::state::engine::tables::{
-    ACCESS_TOTALS, BALANCE, DATABASES, KEY_SPACE, LEASE_KEYS, LEASES, TASK_RULES, TOTALS, WORKER_CHANGES, WORKER_META,
+    ACCESS_TOTALS, BALANCE, CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, DATABASES, FIRST_USES, FLUSHED_TOTALS, INDEX_TOTALS,
+    KEY_SPACE, LEASE_KEYS, LEASES, SEGMENT_FILES, SEGMENT_INDEXES, SEGMENT_TOTALS, SEGMENTS, TASK_RULES, TOTALS,
+    V3_SEGMENTS, WORKER_CHANGES, WORKER_META,
 };
 use crate::state::{ApplyError, CommandContext, access};
 
@@ -33,6 +35,20 @@ const PRESERVED_TAGS: [u8; 12] = [
     RUNS.tag(),
     PAUSES.tag(),
     OWNERSHIP.tag(),
+];
+
+/// The tables that a live move fills before its cut.
+const COPIED_TAGS: [u8; 10] = [
+    SEGMENTS.tag(),
+    SEGMENT_FILES.tag(),
+    COLLECTION_SEGMENTS.tag(),
+    CHANNEL_SEGMENTS.tag(),
+    SEGMENT_TOTALS.tag(),
+    SEGMENT_INDEXES.tag(),
+    INDEX_TOTALS.tag(),
+    FLUSHED_TOTALS.tag(),
+    V3_SEGMENTS.tag(),
+    FIRST_USES.tag(),
 ];
 
 /// Deletes up to `limit` rows and `limit` etcd keys. Once none are left, writes the initial rows and returns true.
@@ -56,10 +72,30 @@ pub(super) fn step(ctx: &mut CommandContext<'_, '_>, import: &mut Import, limit:
     if !import.cleared_until.is_empty() {
         return Ok(false);
     }
+    write_initial_rows(ctx, import)?;
+    Ok(true)
+}
+
+/// Deletes what the cut of a live move has written, except its segments, whose tables it does not even read.
+pub(super) fn keep_segments(ctx: &mut CommandContext<'_, '_>, import: &Import) -> Result<(), ApplyError> {
+    let mut rows = Vec::new();
+    for tag in (FIRST_TAG..=u8::MAX).filter(|tag| !PRESERVED_TAGS.contains(tag) && !COPIED_TAGS.contains(tag)) {
+        ctx.txn.scan_prefix(Space::STATE, &[tag], &mut |key, _| {
+            rows.push(key.to_vec());
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+    for key in rows {
+        ctx.txn.delete(Space::STATE, key);
+    }
+    write_initial_rows(ctx, import)
+}
+
+fn write_initial_rows(ctx: &mut CommandContext<'_, '_>, import: &Import) -> Result<(), ApplyError> {
     TOTALS.delete_if_exists(ctx.txn, &())?;
     clock::write_initial_rows(ctx.txn, import.former.unwrap_or_default().founded_ms);
     access::reseed(ctx)?;
-    Ok(true)
+    Ok(())
 }
 
 fn stop_at_limit(keys: &[Vec<u8>], limit: usize) -> ControlFlow<()> {

@@ -78,6 +78,7 @@ fn keys_and_rows() {
         replicas: vec![store::Replica { id: 103, resource_group: "g".into() }],
         numbered: false,
         requested_ts: 0,
+        is_adopted: false,
         created_ts: TS,
         updated_ts: TS + 1,
     };

@@ -1,10 +1,8 @@
-//! Reads the keys under a prefix at one revision, in pages of bounded size, and hashes them.
+//! Reads the keys under a prefix at one revision, in pages of bounded size.
 
 use roost_raft::kv::prefix_end;
 use roost_state_machine::pb::etcd::api::{RangeRequest, RangeResponse};
 use roost_state_machine::pb::etcd::kv::KeyValue;
-
-use super::client::{EtcdCallError, EtcdClient};
 
 /// The number of keys in the first page. They fit in one response even with etcd's largest values.
 const FIRST_PAGE_KEYS: i64 = 64;
@@ -27,6 +25,16 @@ pub fn key_after(key: &[u8]) -> Vec<u8> {
 
 pub fn kv_size(row: &KeyValue) -> u64 {
     (row.key.len() + row.value.len()) as u64
+}
+
+/// A client of an etcd.
+pub trait RangeReader {
+    type Error;
+
+    fn read_range(&mut self, request: RangeRequest) -> impl Future<Output = Result<RangeResponse, Self::Error>> + Send;
+
+    /// Whether fewer keys would fit into a response.
+    fn is_too_large(error: &Self::Error) -> bool;
 }
 
 /// Reads keys page by page. The size of a page determines the number of keys in the next one.
@@ -63,10 +71,10 @@ impl PageReader {
     }
 
     /// Returns the next page in key order, or `None` at the end.
-    pub async fn next(&mut self, client: &mut EtcdClient) -> Result<Option<Vec<KeyValue>>, EtcdCallError> {
+    pub async fn next<R: RangeReader>(&mut self, client: &mut R) -> Result<Option<Vec<KeyValue>>, R::Error> {
         while !self.done {
-            let response = match client.range(self.request()).await {
-                Err(EtcdCallError::TooLarge) if self.limit > 1 => {
+            let response = match client.read_range(self.request()).await {
+                Err(error) if R::is_too_large(&error) && self.limit > 1 => {
                     self.limit = (self.limit / 2).max(1);
                     continue;
                 }
@@ -113,40 +121,6 @@ fn next_limit(limit: i64, bytes: u64) -> i64 {
     let scaled_limit = u128::from(PAGE_BYTES) * limit.unsigned_abs() as u128 / u128::from(bytes.max(1));
     // At most twice as many, because the next keys may be larger.
     i64::try_from(scaled_limit).unwrap_or(i64::MAX).clamp(1, limit.saturating_mul(2)).min(PAGE_KEYS_MAX)
-}
-
-/// The count and hash of the unleased keys in a range. The hash is BLAKE3 over the length (u64, little-endian) and the
-/// bytes of each key and value, in key order.
-#[derive(Default)]
-pub struct RangeDigest {
-    hasher: blake3::Hasher,
-    pub keys: u64,
-}
-
-impl RangeDigest {
-    pub fn add(&mut self, rows: &[KeyValue]) {
-        for row in rows.iter().filter(|row| row.lease == 0) {
-            self.keys += 1;
-            for part in [&row.key, &row.value] {
-                self.hasher.update(&(part.len() as u64).to_le_bytes());
-                self.hasher.update(part);
-            }
-        }
-    }
-
-    pub fn hash(&self) -> blake3::Hash {
-        self.hasher.finalize()
-    }
-
-    /// Returns the digest of all keys with the prefix at `revision`.
-    pub async fn compute(client: &mut EtcdClient, prefix: &[u8], revision: i64) -> Result<Self, EtcdCallError> {
-        let mut digest = RangeDigest::default();
-        let mut pages = PageReader::new(prefix, None, revision);
-        while let Some(rows) = pages.next(client).await? {
-            digest.add(&rows);
-        }
-        Ok(digest)
-    }
 }
 
 #[cfg(test)]
@@ -215,24 +189,5 @@ mod tests {
         assert!(fetched == keys);
         // If every request ran to the end of the prefix, etcd would count each key 60 times.
         assert!(counted < 15 * keys.len() && requests < keys.len() / 500, "{counted} {requests}");
-    }
-
-    #[test]
-    fn the_hash_depends_on_keys_values_and_their_boundaries() {
-        let row = |key: &str, value: &str, lease| KeyValue {
-            key: key.into(),
-            value: value.into(),
-            lease,
-            ..KeyValue::default()
-        };
-        let hash = |rows: &[KeyValue]| {
-            let mut digest = RangeDigest::default();
-            digest.add(rows);
-            (digest.keys, digest.hash())
-        };
-        let baseline = hash(&[row("a", "bc", 0)]);
-        assert_ne!(baseline, hash(&[row("ab", "c", 0)]));
-        assert_ne!(baseline, hash(&[row("a", "bc", 0), row("b", "", 0)]));
-        assert_eq!(baseline, hash(&[row("a", "bc", 0), row("leased", "x", 7)]));
     }
 }
