@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/history.js",
     "pages/load.js",
     "pages/map.js",
+    "pages/move.js",
     "pages/nodes.js",
     "pages/overview.js",
     "pages/settings.js",

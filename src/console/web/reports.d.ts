@@ -54,6 +54,7 @@ interface Reports {
   "index list": Page & { indexes: Index[] };
   "load list": { loads: Load[] };
   "load plan": { channels: Placement[]; segments: Placement[]; notes: string[] };
+  "migrate status": Move;
   "node list": { nodes: WorkerNode[]; stale?: boolean };
   "node recoveries": { recoveries: Recovery[] };
   "operator list": { operators: { name: string; role: Role }[] };
@@ -72,6 +73,18 @@ interface Reports {
   "user list": { users: { name: string; roles: string[]; description: string }[] };
 }
 
+interface Move {
+  stage: "none" | "forwarding" | "holding" | "ending" | "done";
+  etcd: string[];
+  root_path: string;
+  began_ms: number;
+  processes: { name: string; address: string; uses_roost: boolean }[];
+  segments: number;
+  segments_left: number;
+  blockers: string[];
+  failure: string;
+  held_for_ms: number;
+}
 interface Problem {
   kind: string;
   subject: string;

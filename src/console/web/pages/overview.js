@@ -11,6 +11,7 @@ import { card, collectionLink, commandLine, empty, pill, sideBySide, tiles, when
 import { rateChart, recentCalls } from "./calls.js";
 import { storedBytes, storedTotals } from "./collections.js";
 import { timeline } from "./events.js";
+import { liveMove } from "./move.js";
 import { processes } from "./nodes.js";
 
 /** Omits segment events, which are so frequent that they would hide all others. */
@@ -21,6 +22,7 @@ export function overview() {
   const events = read("event list", { options: { last: 50, kind: NOTABLE, stale: true } });
   return [
     banner(),
+    h("div", {}, liveMove()),
     h("div.problems", {}, cards(found?.problems ?? []), !!found?.omitted && empty(`${count(found.omitted)} more`)),
     figures(),
     members(),
