@@ -28,7 +28,7 @@ ABORT = ("migrate", "abort", "--yes")
 # Docker's first delay before it starts a container again.
 RESTART_SECONDS = 0.1
 LOADED_SEGMENT = re.compile(r'"load segment\.\.\.".*?segmentID=(\d+)')
-WATCHED_CHANNEL = "received watch channel request"
+WATCHED_CHANNEL = re.compile(r'"received watch channel request".*?\[channel=([\w-]+)')
 
 
 class Mixcoord(Node):
@@ -140,17 +140,22 @@ class LiveMoving(Moving):
 
     @contextmanager
     def keeping_all_loaded(self) -> Iterator[None]:
-        """No node may end, watch a channel, or load a segment that was loaded at the beginning."""
-        loaded = {segment.ID for each in table.distributions(self) for segment in each.segments}
+        """No node may end, and no segment or channel that is loaded at the beginning may be loaded again."""
+        held = table.distributions(self)
+        segments = {str(segment.ID) for each in held for segment in each.segments}
+        channels = {channel.channel for each in held for channel in each.channels}
         logs = {node.log: node.log.read_text() for node in self.having("querynode") + self.having("streamingnode")}
-        earlier = "".join(logs.values())
-        assert loaded and loaded <= set(map(int, LOADED_SEGMENT.findall(earlier))), "the logs must show each load"
-        assert WATCHED_CHANNEL in earlier
+        assert segments and channels
+        assert segments | channels <= loads("".join(logs.values())), "the logs must show each load"
         yield
         self.assert_no_node_has_ended()
-        later = "".join(log.read_text()[len(text) :] for log, text in logs.items())
-        assert not loaded & set(map(int, LOADED_SEGMENT.findall(later))), "segments were loaded again"
-        assert WATCHED_CHANNEL not in later
+        again = (segments | channels) & loads("".join(log.read_text()[len(text) :] for log, text in logs.items()))
+        assert not again, f"loaded again: {again}"
+
+
+def loads(log: str) -> set[str]:
+    """Returns the segments that query nodes have begun to load, and the channels that they were told to watch."""
+    return {*LOADED_SEGMENT.findall(log), *WATCHED_CHANNEL.findall(log)}
 
 
 def last_write() -> int:

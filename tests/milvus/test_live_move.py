@@ -21,7 +21,8 @@ from pymilvus import MilvusClient
 from table import INDEXED_ROWS, NAME
 from tenants import described
 
-SETTINGS = {"QUOTAANDLIMITS_FLUSHRATE_ENABLED": "false"}
+# Each WAL costs CPU time while it is idle, and at each restart of a streaming node.
+SETTINGS = {"QUOTAANDLIMITS_FLUSHRATE_ENABLED": "false", "ROOTCOORD_DMLCHANNELNUM": "4"}
 CLERK = ("clerk", "a password")
 # Nobody writes to this collection, so its segment is loaded during the whole move.
 IDLE = "idle"
@@ -81,7 +82,7 @@ def start_and_roll(cluster: LiveMoving, ledger: Ledger) -> None:
 
 def cut_over(cluster: LiveMoving) -> None:
     status = cluster.ctl(*CUTOVER)
-    print(f"held for {status['held_for_ms']} ms, without a coordinator for {status['paused_for_ms']} ms", flush=True)
+    print(f"held for {status['held_for_ms']} ms", flush=True)
     assert status["stage"] == "done"
 
 
@@ -130,8 +131,8 @@ def test_a_cluster_moves_while_it_serves(cluster: LiveMoving, ledger: Ledger) ->
                 cluster.etcd.kill()
             assert (cluster.mixcoord.activations(), stray.activations()) == (1, 0)
         assert [described(cluster.client(), name) for name in (NAME, IDLE)] == catalogue
-        # The successor recovers each channel from the keys that have moved.
-        with ledger.step("the streaming node is replaced under Roost"):
+        # The successor recovers each channel from the keys that have moved. Calls may fail, as in the rolling restart.
+        with ledger.step("the streaming node is replaced under Roost", may_fail=True):
             cluster.roll_node(cluster.having("streamingnode")[0], cluster.endpoints())
     assert cluster.ctl(*CUTOVER)["stage"] == "done"
     assert cluster.try_ctl(*ABORT).returncode != 0
@@ -141,22 +142,26 @@ def test_a_cluster_moves_while_it_serves(cluster: LiveMoving, ledger: Ledger) ->
     assert (cluster.mixcoord.activations(), cluster.mixcoord.restarts) == (1, 1)
 
 
-def assert_refused(cluster: LiveMoving, command: tuple[str, ...], named: str) -> None:
+def assert_refused(cluster: LiveMoving, command: tuple[str, ...], uses_roost: bool) -> None:
+    """The command names a process that it waits for, and the status names all."""
     refused = cluster.try_ctl(*command, "--wait-timeout", "3s")
-    assert refused.returncode != 0 and named in refused.stdout + refused.stderr, refused
-    assert cluster.status()["stage"] == "forwarding"
+    status = cluster.status()
+    names = [process["name"] for process in status["processes"] if process["uses_roost"] == uses_roost]
+    assert refused.returncode != 0 and any(name in refused.stderr for name in names), refused
+    assert {name.partition("-")[0] for name in names} >= {*ROLES, "mixcoord"}
+    assert status["stage"] == "forwarding"
 
 
 def test_a_move_is_aborted_and_begins_again(cluster: LiveMoving, ledger: Ledger) -> None:
     with ledger.running():
         assert cluster.ctl(*START)["outcome"] == "started"
-        assert_refused(cluster, CUTOVER, "querynode-")
+        assert_refused(cluster, CUTOVER, uses_roost=False)
         start_and_roll(cluster, ledger)
         with cluster.keeping_all_loaded(), ledger.step("a cut exceeds its limit"):
             assert cluster.try_ctl(*CUTOVER, "--limit", "1ms").returncode != 0
             cluster.wait_for_stage("forwarding")
             assert cluster.status()["failure"]
-            assert_refused(cluster, ABORT, "querynode-")
+            assert_refused(cluster, ABORT, uses_roost=True)
         assert cluster.mixcoord.restarts == 0
 
         with ledger.step("the processes roll back", may_fail=True):
