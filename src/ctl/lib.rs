@@ -256,7 +256,7 @@ enum Noun {
     #[command(subcommand)]
     Node(node::Command),
     /// Move a running Milvus onto this cluster, without a stop
-    #[command(subcommand, long_about = migration::live::ABOUT, after_help = migration::live::HELP)]
+    #[command(subcommand, long_about = migration::live::ABOUT)]
     Migrate(migration::live::Command),
     /// Move a stopped Milvus in, or import keys from an etcd
     #[command(subcommand)]

@@ -119,7 +119,6 @@ impl LiveMoveService {
         }
         if row.stage() == MoveStage::Done {
             status.held_for_ms = import.ended_ms.saturating_sub(row.held_ms);
-            status.paused_for_ms = import.ended_ms.saturating_sub(row.ending_ms);
         }
         let Some(etcd) = row.etcd else { return Ok((status, MemberReports(Vec::new()))) };
         let members = MemberReports::collect(self.state.raft.as_ref(), &self.peers).await;

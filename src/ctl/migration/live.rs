@@ -26,19 +26,23 @@ After `start`, Roost forwards the etcd API to Milvus' etcd. Restart each process
 its etcd. `cutover` then ends mixcoord and takes its place, while the nodes keep their channels and segments.
 Afterwards, garbage collection waits for `roostctl gc release`.";
 
-pub const HELP: &str = "\
+const STATUS_JSON: &str = "\
 JSON: {\"stage\": \"none\", \"forwarding\", \"holding\", \"ending\" or \"done\", \"etcd\": [address], \"root_path\",
  \"began_ms\", \"processes\": [{\"name\", \"address\", \"uses_roost\"}], \"segments\", \"segments_left\",
- \"blockers\": [text], \"failure\", \"held_for_ms\", \"paused_for_ms\"}
-`start` prints the report of `roostctl import milvus`, with the outcome \"started\".";
+ \"blockers\": [text], \"failure\", \"held_for_ms\"}";
+
+const START_JSON: &str = "JSON: as for `import milvus`, with the outcome \"started\"";
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
     /// Check Milvus' metadata, and forward the etcd API to its etcd; repeat it to change the addresses or the login
+    #[command(after_help = START_JSON)]
     Start(StartArgs),
     /// Show what is left before the cut, and which processes still use the old etcd
+    #[command(after_help = STATUS_JSON)]
     Status,
     /// Wait until nothing is left, and take the place of Milvus' coordinator
+    #[command(after_help = STATUS_JSON)]
     Cutover {
         /// The longest time for which Milvus' calls to its etcd wait; beyond it the cut undoes itself
         #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_timeout)]
@@ -47,6 +51,7 @@ pub enum Command {
         wait: WaitArgs,
     },
     /// Wait until all processes use the old etcd again, and empty this cluster
+    #[command(after_help = STATUS_JSON)]
     Abort(WaitArgs),
 }
 
@@ -137,13 +142,12 @@ async fn cut_over(
     }
     let api = api.waiting_longer(limit.saturating_add(CUT_MARGIN));
     let cut = MoveRpc::CutOver(CutOverRequest { limit_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX) });
-    wait::until("the move", wait_timeout, async || {
-        let status = api.call_move(&cut).await?;
-        if !status.failure.is_empty() {
-            let failure = one_line(&status.failure);
-            return Err(CtlError::Failed(format!("the cut has failed, and Milvus keeps its coordinator: {failure}")));
+    repeat(&api, &cut, wait_timeout, |status| {
+        if status.failure.is_empty() {
+            return Ok(status.stage() == MoveStage::Done);
         }
-        Ok(if status.stage() == MoveStage::Done { Poll::Done(status) } else { waiting(&status) })
+        let failure = one_line(&status.failure);
+        Err(CtlError::Failed(format!("the cut has failed, and Milvus keeps its coordinator: {failure}")))
     })
     .await
 }
@@ -152,11 +156,30 @@ async fn abort(api: &MigrationApi<'_>, wait_timeout: Duration) -> Result<MoveSta
     if api.call_move(&MoveRpc::Get).await?.processes.iter().any(|process| process.uses_roost) {
         note("restart the processes of Milvus with their old etcd; Roost forwards their calls until then");
     }
-    wait::until("the move", wait_timeout, async || {
-        let status = api.call_move(&MoveRpc::Abort).await?;
-        Ok(if status.blockers.is_empty() { Poll::Done(status) } else { waiting(&status) })
-    })
-    .await
+    repeat(api, &MoveRpc::Abort, wait_timeout, |status| Ok(status.blockers.is_empty())).await
+}
+
+/// Makes the call until it has taken effect. Nothing goes on in the background after the time limit.
+async fn repeat(
+    api: &MigrationApi<'_>,
+    call: &MoveRpc,
+    wait_timeout: Duration,
+    is_done: impl Fn(&MoveStatus) -> Result<bool, CtlError>,
+) -> Result<MoveStatus, CtlError> {
+    let mut blockers = Vec::new();
+    let polling = wait::until("the move", wait_timeout, async || {
+        blockers.clear();
+        let status = api.call_move(call).await?;
+        blockers.clone_from(&status.blockers);
+        Ok(if is_done(&status)? { Poll::Done(status) } else { waiting(&status) })
+    });
+    match polling.await {
+        Err(CtlError::TimedOut(_)) if !blockers.is_empty() => {
+            let waited = humantime::format_duration(wait_timeout);
+            Err(CtlError::TimedOut(format!("gave up after {waited}: {}", one_line(&blockers.join("; ")))))
+        }
+        outcome => outcome,
+    }
 }
 
 fn waiting(status: &MoveStatus) -> Poll<MoveStatus> {

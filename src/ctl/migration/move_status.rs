@@ -19,7 +19,6 @@ pub struct MoveReport {
     blockers: Vec<String>,
     failure: String,
     held_for_ms: u64,
-    paused_for_ms: u64,
     #[serde(skip)]
     known_stage: MoveStage,
 }
@@ -53,7 +52,6 @@ impl From<MoveStatus> for MoveReport {
             blockers: status.blockers,
             failure: status.failure,
             held_for_ms: status.held_for_ms,
-            paused_for_ms: status.paused_for_ms,
             known_stage,
         }
     }
@@ -82,10 +80,7 @@ impl Report for MoveReport {
         let mut pairs = vec![("stage", self.stage.to_owned()), ("began", time_or_dash(self.began_ms))];
         match self.known_stage {
             MoveStage::None => return "no move is open or done".to_owned(),
-            MoveStage::Done => {
-                pairs.push(("calls to etcd waited", format!("{} ms", self.held_for_ms)));
-                pairs.push(("without a coordinator", format!("{} ms", self.paused_for_ms)));
-            }
+            MoveStage::Done => pairs.push(("calls to etcd waited", format!("{} ms", self.held_for_ms))),
             MoveStage::Forwarding | MoveStage::Holding | MoveStage::Ending => pairs.extend(self.progress()),
         }
         format_pairs(&pairs)

@@ -56,9 +56,6 @@ impl CollectionMeta {
 
     /// Returns the load's creation time in Unix nanoseconds, which is comparable with target versions.
     pub fn load_started(&self) -> i64 {
-        if self.load.is_adopted {
-            return 0;
-        }
         i64::try_from(Duration::from_millis(physical_ms(self.load.created_ts)).as_nanos()).unwrap_or_default()
     }
 
@@ -84,7 +81,8 @@ impl CollectionMeta {
         let late = vector_indexes.filter(|index| index.created_ts > self.load.created_ts || index.succession.is_some());
         // The sum grows with each change, whichever field has the greatest id.
         new.late_index = late.map(|index| index.succession_or_own().last_id).reduce(i64::wrapping_add);
-        new.load_started = self.load_started();
+        // All that the nodes have of an adopted load is older than its time, and none of it is left over.
+        new.load_started = if self.load.is_adopted { 0 } else { self.load_started() };
         let vector_bytes =
             Vec::from_iter(indexes.iter().map(|index| self.vector_fields.get(&index.field_id).copied().unwrap_or(0)));
         let indexes = indexes.iter().map(|index| index.id).collect();

@@ -1,7 +1,5 @@
 //! Writes the resource groups and loads migrated from Milvus. Only in a live move do they keep their nodes.
 
-use std::time::Duration;
-
 use crate::error::Rejection;
 use crate::pb::migration::Import;
 use crate::pb::migration::serving_record::Kind;
@@ -11,7 +9,7 @@ use crate::state::catalog::collection;
 use crate::state::cluster::id;
 use crate::state::engine::limits::{MAX_LOADED_PARTITIONS, MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS};
 use crate::state::engine::tables::{LOADS, PARTITIONS, RESOURCE_GROUPS, SERVINGS};
-use crate::state::{ApplyError, CommandContext, DEFAULT_GROUP};
+use crate::state::{ApplyError, CommandContext, DEFAULT_GROUP, LOGICAL_BITS};
 
 /// Lower than any target version that a leader creates.
 const MIGRATED_TARGET: i64 = 1;
@@ -69,7 +67,12 @@ fn put_group(ctx: &mut CommandContext<'_, '_>, import: &Import, group: store::Re
 }
 
 fn put_load(ctx: &mut CommandContext<'_, '_>, import: &Import, load: Load) -> Result<(), ApplyError> {
-    let mut row = store::Load { is_adopted: import.is_live, ..load.row.unwrap_or_default() };
+    let mut row = load.row.unwrap_or_default();
+    if import.is_live {
+        // A leader keeps its versions above the load's time, and the nodes ignore those below Milvus' clock.
+        let ts = import.counters.unwrap_or_default().tso_bound_ms << LOGICAL_BITS;
+        row = store::Load { is_adopted: true, created_ts: ts, updated_ts: ts, ..row };
+    }
     let collection = collection::find_by_id(ctx.txn, row.collection_id)?;
     if LOADS.get(ctx.txn, &collection.id)?.is_some() {
         return Err(Rejection::invalid(format!("collection {} is loaded twice", collection.id)).into());
@@ -88,9 +91,6 @@ fn put_load(ctx: &mut CommandContext<'_, '_>, import: &Import, load: Load) -> Re
     if import.is_live {
         let serving = serving.get_or_insert(store::Serving { collection_id: collection.id, ..Default::default() });
         serving.replicas = load.replicas;
-        // The nodes have versions from the clock of Milvus' coordinator, and ignore requests with lower ones.
-        let bound = Duration::from_millis(import.counters.unwrap_or_default().tso_bound_ms);
-        serving.min_version = i64::try_from(bound.as_nanos()).unwrap_or_default();
     }
     if let Some(serving) = serving {
         SERVINGS.put(ctx.txn, &collection.id, &serving);

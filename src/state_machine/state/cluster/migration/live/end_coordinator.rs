@@ -39,7 +39,6 @@ impl Apply for EndCoordinator {
             revision: self.revision,
             coordinator: Some(OldCoordinator { lease: self.lease, address: self.address.clone() }),
             leases: self.leases.iter().map(|&(id, ttl_s)| MovedLease { id, ttl_s }).collect(),
-            ending_ms: ctx.now_ms,
             ..row
         };
         super::save(ctx, &row);
