@@ -5,3 +5,4 @@ pub mod orphan;
 pub mod pchannel;
 pub mod quarantine;
 pub mod replayed_drop;
+pub mod wal_change;

@@ -69,7 +69,7 @@ pub fn collection_of(vchannel: &str) -> Option<i64> {
 
 /// Whether the collection exists and the vchannel is not dropped, replaced by an undrop, or newer than a restored
 /// backup.
-pub(super) fn is_channel_live(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
+pub(crate) fn is_channel_live(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
     let Some(row) = COLLECTIONS.get(read, &collection_id)? else { return Ok(false) };
     if !closing::is_open(read, &row)? || row.has_retired(vchannel) {
         return Ok(false);

@@ -30,7 +30,7 @@ mod timestamps;
 
 pub use alloc::{AllocDetails, AllocSegment, AllocSegmentWithDetails};
 pub use channel::{collection_of, is_dropped, saved_until_ts};
-pub(crate) use channel::{delete_channel, init_checkpoint};
+pub(crate) use channel::{delete_channel, init_checkpoint, is_channel_live};
 pub use drop_channel::DropChannel;
 pub(crate) use drop_channel::drop_batch;
 pub(crate) use encoded::EncodedFiles;

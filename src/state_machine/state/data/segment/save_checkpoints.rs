@@ -11,6 +11,7 @@ use super::position::{WalPosition, is_message_id};
 use super::{Done, sweep_channel};
 use crate::state::catalog::name;
 use crate::state::engine::tables::CHECKPOINTS;
+use crate::state::streaming::wal_change;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Sets vchannel checkpoints. Everything before a checkpoint is flushed, so the WAL may be truncated up to it.
@@ -39,7 +40,10 @@ impl Apply for SaveCheckpoints {
             }
             check_vchannel_name(vchannel)?;
             check_owner(ctx, vchannel, self.node)?;
-            self.save(ctx, vchannel, position)?;
+            // A node goes on sending the reports of a WAL that it has closed.
+            if !wal_change::has_left(ctx.txn, vchannel, position.wal)? {
+                self.save(ctx, vchannel, position)?;
+            }
         }
         Ok(Done)
     }

@@ -80,7 +80,7 @@ fn safe_start(read: &dyn Read, created: &MsgPosition, oldest_row_ts: u64) -> io:
 }
 
 /// Returns the id of a WAL's first message.
-fn earliest_id(wal: WalName) -> Option<MessageId> {
+pub(crate) fn earliest_id(wal: WalName) -> Option<MessageId> {
     let id = match wal {
         WalName::WoodPecker => "",
         // Ledger 0, entry 0.
@@ -92,7 +92,7 @@ fn earliest_id(wal: WalName) -> Option<MessageId> {
 }
 
 /// Builds the `MsgPosition` that nodes seek to.
-fn msg_position(vchannel: &str, id: &MessageId, timestamp: u64) -> Option<MsgPosition> {
+pub(crate) fn msg_position(vchannel: &str, id: &MessageId, timestamp: u64) -> Option<MsgPosition> {
     Some(MsgPosition {
         channel_name: vchannel.to_owned(),
         msg_id: serialize_id(id)?,

@@ -14,6 +14,7 @@ use crate::pb::store::PChannelState;
 use crate::state::catalog::channel::ChannelNames;
 use crate::state::engine::limits::MAX_PCHANNELS_ADDED;
 use crate::state::engine::tables::PCHANNEL_ROWS;
+use crate::state::streaming::wal_change;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The term of a pchannel that was never assigned.
@@ -50,6 +51,7 @@ impl Apply for AddPChannels {
                 term: FIRST_TERM,
                 state: PChannelState::Uninitialized.into(),
                 changed_ms: ctx.now_ms,
+                wal: wal_change::wal_of_new_channel(&meta),
                 ..store::PChannel::default()
             };
             PCHANNEL_ROWS.put(ctx.txn, name, &row);

@@ -16,6 +16,7 @@ use crate::pb::store::PChannelState;
 use crate::state::catalog::name;
 use crate::state::engine::limits::{MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, test_scaled};
 use crate::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
+use crate::state::streaming::wal_change;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +91,7 @@ fn assign_one(
     ctx: &mut CommandContext<'_, '_>,
     assignment: &AssignPChannel,
 ) -> Result<Option<AssignOutcome>, ApplyError> {
-    let (Some(mut row), Some(worker)) = (find(ctx.txn, &assignment.name)?, streaming_node(ctx.txn, assignment.node)?)
+    let (Some(row), Some(worker)) = (find(ctx.txn, &assignment.name)?, streaming_node(ctx.txn, assignment.node)?)
     else {
         return Ok(None);
     };
@@ -101,6 +102,31 @@ fn assign_one(
     if is_owner && row.state() == PChannelState::Assigned {
         return Ok(Some(AssignOutcome::Unchanged(row.term)));
     }
+    Ok(Some(AssignOutcome::New(begin_term(ctx, row, worker)?)))
+}
+
+/// Stores the row of an ASSIGNED pchannel under a new term of the same node, which ends all streams to its WAL.
+pub(crate) fn reopen(ctx: &mut CommandContext<'_, '_>, mut row: store::PChannel) -> Result<(), ApplyError> {
+    match streaming_node(ctx.txn, row.node.as_ref().map_or(0, |node| node.server_id))? {
+        Some(worker) => _ = begin_term(ctx, row, worker)?,
+        None => {
+            row.set_state(PChannelState::Unavailable);
+            row.changed_ms = ctx.now_ms;
+            PCHANNEL_ROWS.put(ctx.txn, &row.name, &row);
+        }
+    }
+    let mut meta = streaming_meta(ctx.txn)?;
+    publish(ctx, &mut meta, true);
+    Ok(())
+}
+
+/// Returns the new term.
+fn begin_term(
+    ctx: &mut CommandContext<'_, '_>,
+    mut row: store::PChannel,
+    worker: store::Worker,
+) -> Result<i64, ApplyError> {
+    wal_change::repair_recovery_checkpoint(ctx, &row)?;
     let is_first_since_restore = is_first_assignment(ctx, &row)?;
     let txn = &mut *ctx.txn;
     let now_ms = ctx.now_ms;
@@ -132,7 +158,7 @@ fn assign_one(
     PCHANNEL_TERMS.delete(txn, &(row.name.clone().into(), row.term.saturating_sub(test_scaled(MAX_PCHANNEL_TERMS))));
     PCHANNELS_ASSIGNING.put(txn, &row.name, &store::Present {});
     PCHANNEL_ROWS.put(txn, &row.name, &row);
-    Ok(Some(AssignOutcome::New(row.term)))
+    Ok(row.term)
 }
 
 /// Returns the newest term of each live node. A dead node cannot be notified, and a node that releases a term also

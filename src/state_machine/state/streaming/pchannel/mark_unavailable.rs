@@ -5,10 +5,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Marked;
+use super::read::find;
 use super::restore::reset_last_assigned;
 use super::transition::{transition, write_terms};
 use super::validate::check_count;
-use crate::pb::store::PChannelState;
+use crate::pb::store::{PChannelState, WalStage};
 use crate::state::engine::limits::MAX_PCHANNEL_BATCH;
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
@@ -29,7 +30,14 @@ impl Apply for MarkUnavailable {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Marked, ApplyError> {
         check_count(self.lost.len(), MAX_PCHANNEL_BATCH)?;
         reset_last_assigned(ctx, &self.lost)?;
-        transition(ctx, &self.lost, PChannelState::Assigned, |_, _, row| {
+        let mut lost = Vec::with_capacity(self.lost.len());
+        for (name, term) in &self.lost {
+            // The leader closes this WAL on purpose, and reopens it itself if the change fails.
+            if find(ctx.txn, name)?.is_none_or(|row| row.wal_stage() != WalStage::Closing) {
+                lost.push((name.clone(), *term));
+            }
+        }
+        transition(ctx, &lost, PChannelState::Assigned, |_, _, row| {
             row.set_state(PChannelState::Unavailable);
             Ok(())
         })

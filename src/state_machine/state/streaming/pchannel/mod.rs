@@ -25,18 +25,21 @@ mod transition;
 mod validate;
 
 pub use add::{AddPChannels, FIRST_TERM};
+pub(super) use assign::reopen;
 pub use assign::{AssignPChannel, AssignPChannels};
 pub use finish_assignments::FinishAssignments;
 pub use mark_unavailable::MarkUnavailable;
 pub use pin::PinPChannel;
+pub(super) use publish::publish;
 pub(crate) use publish::{GENERATION, bump_revision};
 pub(crate) use read::{all, assigning, count, find, may_have_fetched_collections, streaming_meta, terms, version};
-pub use recovery::{RecoveryCheckpoint, recovery_checkpoint};
+pub use recovery::{RecoveryCheckpoint, recovery_checkpoint, recovery_key};
 pub use restore::skip_terms;
 pub use set_channels::SetChannels;
 pub use set_policy::BalancePolicyChange;
 pub use set_prefix::SetChannelPrefix;
 
+use super::wal_change::{AdvanceChannelWal, AdvanceWalChange, BeginWalCheck, FollowWalChange};
 use crate::state::engine::registry::{commands, replies};
 
 commands! {
@@ -49,6 +52,10 @@ commands! {
         5 => Pin(PinPChannel),
         6 => SetPrefix(SetChannelPrefix),
         7 => SetChannels(SetChannels),
+        8 => CheckWal(BeginWalCheck),
+        9 => AdvanceWalChange(AdvanceWalChange),
+        10 => AdvanceChannelWal(AdvanceChannelWal),
+        11 => FollowWalChange(FollowWalChange),
     }
 }
 
@@ -75,6 +82,14 @@ replies! {
         },
         /// The reply to `SetPrefix` and `SetChannels`.
         5 => Founded {
+            changed: bool,
+        },
+        6 => WalCheckBegun {
+            /// The number of the check to wait for, or 0 if none is needed.
+            number: u64,
+        },
+        7 => WalAdvanced {
+            /// False if the step is outdated, or its conditions do not hold.
             changed: bool,
         },
     }

@@ -19,7 +19,7 @@ pub(crate) fn bump_revision(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> 
 }
 
 /// Writes the streaming metadata with a new revision. `needs_balance` means that a pchannel may need reassignment.
-pub(super) fn publish(ctx: &mut CommandContext<'_, '_>, meta: &mut store::Streaming, needs_balance: bool) {
+pub(crate) fn publish(ctx: &mut CommandContext<'_, '_>, meta: &mut store::Streaming, needs_balance: bool) {
     meta.revision = meta.revision.saturating_add(1);
     STREAMING.put(ctx.txn, &(), meta);
     ctx.events.push(Event::AssignmentsChanged { revision: meta.revision, needs_balance });

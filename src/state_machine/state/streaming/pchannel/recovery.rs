@@ -17,9 +17,13 @@ pub struct RecoveryCheckpoint {
     pub time_tick: u64,
 }
 
+/// Returns the key of the checkpoint. `root` is Milvus' root path.
+pub fn recovery_key(root: &str, pchannel: &str) -> Vec<u8> {
+    format!("{root}/meta/streamingnode-meta/wal/{pchannel}/consume-checkpoint").into_bytes()
+}
+
 /// Reads the checkpoint, which a node writes before its first Assign returns. `root` is Milvus' root path.
 pub fn recovery_checkpoint(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<Option<RecoveryCheckpoint>> {
-    let key = format!("{root}/meta/streamingnode-meta/wal/{pchannel}/consume-checkpoint");
-    let row = keyspace::get(read, key.as_bytes())?;
+    let row = keyspace::get(read, &recovery_key(root, pchannel))?;
     Ok(row.and_then(|row| RecoveryCheckpoint::decode(row.value.as_slice()).ok()))
 }

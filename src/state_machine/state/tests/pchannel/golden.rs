@@ -75,6 +75,7 @@ fn keys_and_rows() {
         last_assigned_ms: TS_MS,
         changed_ms: TS_MS + 1,
         pinned: 7,
+        wal: None,
     };
     let streaming = store::Streaming {
         revision: 9,
