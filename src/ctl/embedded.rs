@@ -83,6 +83,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("task cancel", &[], ACTION_TIMEOUT),
     ("task list", &["after"], READ_TIMEOUT),
     ("user list", &[], READ_TIMEOUT),
+    ("wal status", &[], READ_TIMEOUT),
 ];
 
 /// A structured command line, so that a value can never be mistaken for an option.
@@ -155,6 +156,7 @@ fn start<'a>(ctx: &'a Context, line: &CommandLine) -> Result<CommandFuture<'a>, 
         "storage" => storage::run(ctx, line.parse_subcommand()?).boxed_local(),
         "task" => task::run(ctx, line.parse_subcommand()?).boxed_local(),
         "user" => user::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "wal" => wal::run(ctx, line.parse_subcommand()?).boxed_local(),
         _ => return Err(line.unknown_command()),
     })
 }

@@ -10,7 +10,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
     ("control access", &["operator", "user", "role", "grant", "ceiling", "quota", "cert"]),
     ("manage collections", &["db", "collection", "partition", "alias", "index", "import-job", "file-resource"]),
     ("manage segments and files", &["segment", "compaction", "task", "storage", "gc"]),
-    ("manage Milvus' nodes and what they serve", &["node", "load", "replica", "group", "channel", "broadcast"]),
+    ("manage Milvus' nodes and what they serve", &["node", "load", "replica", "group", "channel", "wal", "broadcast"]),
     ("inspect the replicated state", &["doctor", "state", "tso"]),
     ("set up a shell", &["completion"]),
 ];

@@ -31,6 +31,7 @@ mod event;
 mod exit;
 mod file_resource;
 mod gc;
+mod generated;
 mod grant;
 mod group;
 mod health;
@@ -75,9 +76,10 @@ mod user;
 mod version;
 mod view;
 mod wait;
+mod wal;
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -243,6 +245,9 @@ enum Noun {
     /// Manage the privileges of roles
     #[command(subcommand)]
     Grant(grant::Command),
+    /// Show the kind of Milvus' WAL, and change it
+    #[command(subcommand)]
+    Wal(wal::Command),
     /// Manage broadcast messages
     #[command(subcommand)]
     Broadcast(broadcast::Command),
@@ -372,6 +377,7 @@ async fn dispatch(ctx: Context, noun: Noun) -> Result<(), CtlError> {
         Noun::User(command) => user::run(&ctx, command).await,
         Noun::Role(command) => role::run(&ctx, command).await,
         Noun::Grant(command) => grant::run(&ctx, command).await,
+        Noun::Wal(command) => wal::run(&ctx, command).await,
         Noun::Broadcast(command) => broadcast::run(&ctx, command).await,
         Noun::Ceiling(command) => ceiling::run(&ctx, command).await,
         Noun::Quota(command) => quota::run(&ctx, command).await,
@@ -379,19 +385,9 @@ async fn dispatch(ctx: Context, noun: Noun) -> Result<(), CtlError> {
         Noun::Import(command) => etcd::import(&ctx, command).await,
         Noun::Export(command) => etcd::export(&ctx, command).await,
         Noun::Cert(command) => cert::run(&ctx, command),
-        Noun::Manuals { folder } => write_manuals(&folder),
-        Noun::Completion { shell } => completion(&ctx, shell),
+        Noun::Manuals { folder } => generated::write_manuals(&folder),
+        Noun::Completion { shell } => generated::print_completion(&ctx, shell),
     }
-}
-
-fn write_manuals(dir: &Path) -> Result<(), CtlError> {
-    roost_platform::process::manuals::write(Cli::command(), dir).map_err(|error| CtlError::io(dir.display(), &error))
-}
-
-fn completion(ctx: &Context, shell: Shell) -> Result<(), CtlError> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "roostctl", &mut script);
-    (ctx.output.write)(String::from_utf8_lossy(&script).trim_end())
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ mod show;
 mod tests;
 mod transit;
 mod wake;
+mod watches;
 mod web_ui;
 
 pub use analyzer::validate_analyzers;

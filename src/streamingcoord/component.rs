@@ -25,6 +25,7 @@ use crate::broadcast::{
 };
 use crate::discovery::{AssignmentPublisher, DiscoveryService, ErrorReportQueue, listener_series};
 use crate::service::{BalancePolicyApi, StreamingService};
+use crate::wal_change::{PendingWatches, WalChanger};
 
 pub struct StreamingCoord {
     discovery: DiscoveryService,
@@ -62,6 +63,13 @@ impl StreamingCoord {
     /// Returns the WAL writer for the other coordinators.
     pub fn writer(&self) -> WalWriter {
         self.writer.clone()
+    }
+
+    /// Adds the leader task that changes the WAL, which needs to know of QueryCoord's calls.
+    pub fn add_wal_changer(&mut self, services: &NodeServices, watches: Arc<PendingWatches>) {
+        let nodes = self.writer.nodes.clone();
+        let oracle = services.oracle.clone();
+        self.tasks.push(Arc::new(WalChanger { nodes, oracle, config: services.config.clone(), watches }));
     }
 
     pub fn replication(&self) -> ReplicationApi {

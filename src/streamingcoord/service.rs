@@ -10,10 +10,11 @@ use roost_cluster::retry;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::roost_streaming::streaming_server::Streaming;
 use roost_state_machine::pb::roost_streaming::{
-    AbandonBroadcastRequest, AbandonBroadcastResponse, BalanceRequest, BalanceResponse, Channel,
-    DescribeBroadcastRequest, DescribeBroadcastResponse, DescribeChannelRequest, DescribeChannelResponse,
-    ListBroadcastsRequest, ListBroadcastsResponse, ListChannelsRequest, ListChannelsResponse, MoveChannelRequest,
-    MoveChannelResponse, PlanRequest, PlanResponse, Term,
+    AbandonBroadcastRequest, AbandonBroadcastResponse, BalanceRequest, BalanceResponse, ChangeWalRequest,
+    ChangeWalResponse, Channel, DescribeBroadcastRequest, DescribeBroadcastResponse, DescribeChannelRequest,
+    DescribeChannelResponse, DescribeWalRequest, DescribeWalResponse, ListBroadcastsRequest, ListBroadcastsResponse,
+    ListChannelsRequest, ListChannelsResponse, MoveChannelRequest, MoveChannelResponse, PlanRequest, PlanResponse,
+    Term,
 };
 use roost_state_machine::pb::store::{self, PChannelState, WorkerRole};
 use roost_state_machine::pb::streaming::{
@@ -27,6 +28,7 @@ use tonic::{Request, Response, Status};
 
 use super::balancer::Balancer;
 use super::broadcast::{BroadcastProgress, operator};
+use super::wal_change;
 
 /// The update mask path of the configuration's only field.
 const ALLOW_REBALANCE: &str = "config.allow_rebalance";
@@ -133,6 +135,7 @@ fn channel_to_proto(view: &View<'_>, row: store::PChannel) -> Result<Channel, Ca
     };
     let access_mode = match PChannelAccessMode::try_from(row.access_mode) {
         Ok(PChannelAccessMode::PchannelAccessReadonly) => "READONLY",
+        _ if row.is_held() => "READONLY",
         _ => "READWRITE",
     };
     let node = row.node.unwrap_or_default();
@@ -175,6 +178,8 @@ impl StreamingService {
             MethodSpec::leader("Plan").unaudited().viewer(),
             MethodSpec::leader("Balance").operator(),
             MethodSpec::write("MoveChannel").operator(),
+            MethodSpec::write("ChangeWal"),
+            MethodSpec::local("DescribeWal").unaudited().viewer(),
             MethodSpec::local("ListBroadcasts").unaudited().viewer(),
             MethodSpec::leader("DescribeBroadcast").unaudited().viewer(),
             MethodSpec::write("AbandonBroadcast"),
@@ -215,6 +220,17 @@ impl Streaming for StreamingService {
         request: Request<MoveChannelRequest>,
     ) -> Result<Response<MoveChannelResponse>, Status> {
         to_response(self.move_channel(&Call::from_request(&request)?, request.into_inner()).await)
+    }
+
+    async fn change_wal(&self, request: Request<ChangeWalRequest>) -> Result<Response<ChangeWalResponse>, Status> {
+        to_response(wal_change::request(&self.metastore, &Call::from_request(&request)?, request.get_ref()).await)
+    }
+
+    async fn describe_wal(
+        &self,
+        request: Request<DescribeWalRequest>,
+    ) -> Result<Response<DescribeWalResponse>, Status> {
+        to_response(self.metastore.list(&Call::from_request(&request)?, wal_change::describe).await)
     }
 
     async fn list_broadcasts(

@@ -70,6 +70,10 @@ interface Reports {
   };
   "task list": Page & { tasks: Task[] };
   "user list": { users: { name: string; roles: string[]; description: string }[] };
+  "wal status": {
+    channels: { name: string; stage: string | null }[];
+    change: { target: string; ended_ms: number | null; obstacle: string | null } | null;
+  };
 }
 
 interface Problem {

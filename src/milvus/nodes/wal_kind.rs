@@ -18,18 +18,18 @@ use roost_state_machine::state::View;
 use roost_state_machine::state::engine::tables::CHECKPOINTS;
 use roost_state_machine::state::keyspace::{self, RunTxn};
 use roost_state_machine::state::streaming::pchannel::recovery_checkpoint;
+use roost_state_machine::state::streaming::wal_change::{self, setting_key};
 
 use super::publish::put_if_unchanged;
 
 /// Number of vchannel checkpoints that are sampled to determine the WAL kind.
 const CHECKPOINT_SAMPLE_SIZE: usize = 64;
 
-fn setting_key(root: &str) -> Vec<u8> {
-    format!("{root}/config/mqtype").into_bytes()
-}
-
 /// Returns the kind in the pchannel's recovery state. Every later owner opens this kind, whatever its settings are.
 fn recorded_kind(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<Option<WalName>> {
+    if let Some(kind) = View::new(read).pchannel(pchannel)?.and_then(|row| row.switched_kind()) {
+        return Ok(Some(kind));
+    }
     let checkpoint = recovery_checkpoint(read, root, pchannel)?;
     Ok(checkpoint.and_then(|checkpoint| checkpoint.message_id).map(|id| id.wal_name()))
 }
@@ -100,17 +100,27 @@ pub(super) fn pin_command(read: &dyn Read, root: &str) -> io::Result<Option<RunT
     Ok(Some(RunTxn { request: txn.encode_to_vec() }))
 }
 
-/// Returns a warning for operators if the pchannels use different WAL kinds.
+/// Returns a warning for operators if the pchannels use different WAL kinds, and no change explains that.
 pub fn find_mismatch(read: &dyn Read, root: &str) -> io::Result<Option<String>> {
+    if wal_change::running(read)?.is_some() {
+        return Ok(None);
+    }
     let kinds = kinds_in_use(read, root)?;
     let uses: Vec<String> = kinds.iter().map(|(kind, pchannel)| format!("{pchannel} is in {kind}")).collect();
     Ok((kinds.len() > 1).then(|| format!("streaming nodes differ in mq.type (MQ_TYPE): {}", uses.join(", "))))
 }
 
+/// Whether a change of the WAL explains why this `mq.type` of a configuration is not that of all channels. The stored
+/// setting overrides it, so the files need not be edited at the moment of the change.
+pub fn is_overridden(read: &dyn Read, name: &str) -> io::Result<bool> {
+    let is_target = wal_change::running(read)?.is_some_and(|change| wal_change::kind_name(change.target) == name);
+    Ok(is_target || wal_change::is_past(read, name)?)
+}
+
 /// Rejects a configuration that changes the WAL kind, because existing data would be left behind in the old WAL.
 pub fn check_unchanged(read: &dyn Read, config: &Config) -> io::Result<Option<ConfigProblem>> {
     let new_kind = config.streaming.wal.to_lowercase();
-    if new_kind.is_empty() {
+    if new_kind.is_empty() || is_overridden(read, &new_kind)? {
         return Ok(None);
     }
     let used: Vec<String> = kinds_in_use(read, &config.etcd.root_path)?.into_keys().collect();
@@ -118,6 +128,7 @@ pub fn check_unchanged(read: &dyn Read, config: &Config) -> io::Result<Option<Co
         return Ok(None);
     }
     let used = used.join(" and ");
-    let reason = format!("mq.type is {new_kind}, but this cluster's WAL is {used}, and Roost cannot change the WAL");
+    let reason =
+        format!("mq.type is {new_kind}, but this cluster's WAL is {used}; only `roostctl wal change` changes it");
     Ok(Some(ConfigProblem { key: "streaming.wal".to_owned(), reason }))
 }

@@ -76,6 +76,8 @@ pub(super) enum Finding {
         pending: u64,
     },
     WalKindMismatch(String),
+    /// Why the change of the WAL makes no progress.
+    WalChangeBlocked(String),
     /// Pchannels cannot be reassigned yet, because their WAL cannot fence off the previous writer.
     Unfenced(String),
     Restore(RestoreFinding),

@@ -12,6 +12,7 @@ use roost_state_machine::pb::monitor::CheckHealthResponse;
 use roost_state_machine::pb::store::{Worker, WorkerRole};
 use roost_state_machine::state::cluster::migration;
 use roost_state_machine::state::physical_ms;
+use roost_state_machine::state::streaming::wal_change;
 use tonic::Request;
 
 use super::Monitor;
@@ -207,6 +208,12 @@ impl Monitor {
         let view = self.metastore.local_view()?;
         if let Some(mismatch) = wal_kind::find_mismatch(view.as_ref(), &self.root)? {
             add(mismatch.clone(), Finding::WalKindMismatch(mismatch));
+        }
+        if let Some(change) = wal_change::running(view.as_ref())?.filter(|change| !change.obstacle.is_empty()) {
+            add(
+                format!("the change of the WAL waits: {}", change.obstacle),
+                Finding::WalChangeBlocked(change.obstacle),
+            );
         }
         let has_failed =
             |name: &str| nodes.iter().any(|node| node.state == HealthState::Unhealthy && node.check.name == name);

@@ -115,7 +115,7 @@ pub(super) fn recorded_mismatches(read: &dyn Read, config: &Config) -> io::Resul
         }
     }
     let ours = config.streaming.wal.to_lowercase();
-    if !ours.is_empty() {
+    if !ours.is_empty() && !wal_kind::is_overridden(read, &ours)? {
         let others = wal_kind::kinds_in_use(read, root)?.into_keys().filter(|theirs| *theirs != ours);
         mismatches.extend(others.map(|theirs| NameMismatch::new("mq.type", &theirs, "streaming.wal", &ours)));
     }

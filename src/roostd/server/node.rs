@@ -152,7 +152,13 @@ fn build_coordinators(
         let querycoord = gatekeeper.clone();
         async move { querycoord.wait_until_writable(collection, partition).await }.boxed()
     });
-    let streamingcoord = StreamingCoord::new(services, config, extensions, partition_gate);
+    let mut streamingcoord = StreamingCoord::new(services, config, extensions, partition_gate);
+    let watcher = querycoord.clone();
+    let pending_watches = Arc::new(move |pchannel| {
+        let querycoord = watcher.clone();
+        async move { querycoord.is_watching(pchannel).await }.boxed()
+    });
+    streamingcoord.add_wal_changer(services, pending_watches);
     let datacoord = DataCoord::new(services, config, streamingcoord.writer());
     datacoord.set_analyzer_check(Arc::new(querycoord.clone()));
     let rootcoord = RootCoordService::new(services, config, datacoord.clone(), querycoord.clone());

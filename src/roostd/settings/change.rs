@@ -82,7 +82,7 @@ impl SettingsPlanner<'_> {
 
     fn add_milvus(&self, plan: &mut SettingsPlan, Change { key, value }: &Change) -> Result<(), String> {
         if normalize(key) == WAL_KIND_KEY {
-            return Err(format!("{key}: the WAL kind of a cluster cannot be changed"));
+            return Err(format!("{key}: the WAL is changed only by `roostctl wal change`"));
         }
         let spec = milvus_keys::find(key);
         // Milvus looks up the keys of a parameter group by their exact spelling, so do not normalize those.

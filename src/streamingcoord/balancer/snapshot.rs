@@ -131,7 +131,8 @@ fn mark_movable(
     for (channel, row) in channels.iter_mut().zip(rows).filter(|(_, row)| row.state() == PChannelState::Assigned) {
         let must_stay = is_recently_assigned(row, ctx) && !arrivals.may_move_early(channel);
         let is_lagging = ctx.lagging.contains(&row.name);
-        channel.movable = !must_stay && !is_lagging && !closing.contains(&row.name);
+        let is_busy = closing.contains(&row.name) || row.wal_stage() != store::WalStage::Idle;
+        channel.movable = !must_stay && !is_lagging && !is_busy;
         recent += usize::from(must_stay);
         lagging += usize::from(is_lagging);
     }

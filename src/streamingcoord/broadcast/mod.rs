@@ -46,4 +46,5 @@ pub use progress::BroadcastProgress;
 pub use replication::ReplicationApi;
 pub use service::{BroadcastService, to_streaming_status};
 pub use sweep::BroadcastSweeper;
+pub(crate) use writer::append_to_probe;
 pub use writer::{AppendError, WalAppender, WalWriter};

@@ -45,19 +45,25 @@ pub(super) struct ProducerPool {
     nodes: Arc<StreamingNodeClients>,
     /// Whether each stream has a connection of its own.
     is_dedicated: bool,
+    /// Whether it appends to the channels that a change of the WAL holds.
+    ignores_holds: bool,
     /// By pchannel. Only existing pchannels have an entry, which bounds the map.
     slots: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Slot>>>>,
 }
 
 impl ProducerPool {
     pub(super) fn new(leader: Leader, nodes: Arc<StreamingNodeClients>) -> Self {
-        ProducerPool { leader, nodes, is_dedicated: false, slots: Mutex::default() }
+        ProducerPool { leader, nodes, is_dedicated: false, ignores_holds: false, slots: Mutex::default() }
     }
 
     /// Creates a pool for messages that must not arrive late. Dropping a stream resets its connection, so the kernel
     /// does not deliver buffered bytes after a network partition heals.
     pub(super) fn with_dedicated_connections(leader: Leader, nodes: Arc<StreamingNodeClients>) -> Self {
         ProducerPool { is_dedicated: true, ..ProducerPool::new(leader, nodes) }
+    }
+
+    pub(super) fn for_wal_change(leader: Leader, nodes: Arc<StreamingNodeClients>) -> Self {
+        ProducerPool { ignores_holds: true, ..ProducerPool::new(leader, nodes) }
     }
 
     fn connection(&self, owner: &Owner) -> Result<NodeChannel, ProduceError> {
@@ -161,7 +167,7 @@ impl ProducerPool {
 
     fn owner(&self, pchannel: &str) -> Result<Owner, ProduceError> {
         let view = self.leader.view()?;
-        let row = view.pchannel(pchannel)?;
+        let row = view.pchannel(pchannel)?.filter(|row| self.ignores_holds || !row.is_held());
         let owner = row.filter(|row| row.state() == PChannelState::Assigned).and_then(|row| {
             let node = row.node?;
             Some(Owner { pchannel: row.name, term: row.term, access_mode: row.access_mode, node })

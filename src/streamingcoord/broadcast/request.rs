@@ -6,14 +6,15 @@ use prost::Message as _;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::{ImmutableMessage, MessageId, WalName};
 use roost_state_machine::pb::messages::{
-    AlterCollectionMessageBody, AlterReplicateConfigMessageHeader, BroadcastHeader, DropPartitionMessageHeader,
-    Message, MessageType, ResourceKey as WireKey,
+    AlterCollectionMessageBody, AlterReplicateConfigMessageHeader, AlterWalMessageHeader, BroadcastHeader,
+    DropPartitionMessageHeader, Message, MessageType, ResourceKey as WireKey,
 };
 use roost_state_machine::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
 use roost_state_machine::state::streaming::broadcast::{
     AckBroadcast, ReplicatedUpdate, ResourceKey, SubmitBroadcast, changes_schema, message,
 };
 use roost_state_machine::state::streaming::replayed_drop::WalChange;
+use roost_state_machine::state::streaming::wal_change::FollowWalChange;
 
 /// The radix that Milvus uses for numbers in message properties.
 const RADIX: u32 = 36;
@@ -136,6 +137,18 @@ pub(super) fn vchannel_change(message: &ImmutableMessage) -> Option<VChannelChan
         }
         _ => None,
     }
+}
+
+/// Returns the command that records the message, if it ends its WAL.
+pub(super) fn end_of_wal(message: &ImmutableMessage) -> Option<FollowWalChange> {
+    message_type(message).filter(|kind| *kind == MessageType::AlterWal)?;
+    let header: AlterWalMessageHeader = message::decode_header(message.properties.get(message::HEADER)?)?;
+    Some(FollowWalChange {
+        pchannel: message::to_pchannel(message.properties.get(message::VCHANNEL)?).to_owned(),
+        source: message.id.as_ref()?.wal_name,
+        target: header.target_wal_name,
+        end_ts: time_tick(&message.properties)?,
+    })
 }
 
 fn message_type(message: &ImmutableMessage) -> Option<MessageType> {

@@ -117,6 +117,13 @@ impl BroadcastService {
     /// Records an ack, which states what a WAL already contains. The node retries it forever and consumes nothing
     /// meanwhile, so the replicated state never rejects an ack.
     async fn acknowledge(&self, call: &Call, request: BroadcastAckRequest) -> Result<BroadcastAckResponse, CallError> {
+        if let Some(follow) = request.message.as_ref().and_then(request::end_of_wal) {
+            let is_news = follow.is_news(self.metastore.view(call).await?.as_ref())?;
+            if is_news {
+                self.metastore.propose(call, follow).await?;
+            }
+            return Ok(BroadcastAckResponse {});
+        }
         let change = request.message.as_ref().and_then(request::vchannel_change);
         match request::parse_ack(request, &self.cluster)? {
             Acknowledgement::Local(acked) => {

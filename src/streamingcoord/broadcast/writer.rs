@@ -12,9 +12,11 @@ use roost_platform::process::backoff::Backoff;
 use roost_platform::trace::{self, CallPhase};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::messages::Message;
-use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
+use roost_state_machine::pb::store::StreamingNode;
+use roost_state_machine::pb::streaming::{PChannelInfo, ProduceMessageResponseResult};
 use roost_state_machine::state::streaming::broadcast::SubmitBroadcast;
 
+use super::producer::{Owner, Producer};
 use super::producer_pool::ProducerPool;
 use super::progress::AppendResults;
 use super::service::BroadcastService;
@@ -81,7 +83,29 @@ pub enum AppendError {
     TimedOut(String),
 }
 
+/// Appends a message to a WAL that the node has opened, although it is not one of the cluster's channels.
+pub(crate) async fn append_to_probe(
+    nodes: &StreamingNodeClients,
+    node: &StreamingNode,
+    info: PChannelInfo,
+    message: Message,
+) -> Result<(), String> {
+    let PChannelInfo { name: pchannel, term, access_mode } = info;
+    let owner = Owner { pchannel, term, access_mode, node: node.clone() };
+    let append = async {
+        let connection = nodes.channel(node).map_err(|error| owner.stream_error(error))?;
+        let producer = Producer::open(connection, owner.clone()).await?;
+        producer.recv(producer.send(message).await?).await
+    };
+    append.await.map(drop).map_err(|error| error.to_string())
+}
+
 impl WalAppender {
+    /// Returns the only appender that reaches the channels which a change of the WAL holds.
+    pub(crate) fn for_wal_change(leader: &Leader, nodes: Arc<StreamingNodeClients>) -> Self {
+        WalAppender { producers: ProducerPool::for_wal_change(leader.clone(), nodes) }
+    }
+
     /// Retries across owner changes until `deadline`. The message may reach the WAL more than once, even on an error.
     pub async fn append(
         &self,

@@ -14,8 +14,8 @@ use roost_platform::process::shutdown::Shutdown;
 use roost_state_machine::pb::store::{self, PChannelState, WorkerRole};
 use roost_state_machine::pb::streaming::assignment_discover_response::Response;
 use roost_state_machine::pb::streaming::{
-    AssignmentDiscoverResponse, CChannelAssignment, CChannelMeta, FullStreamingNodeAssignmentWithVersion, PChannelInfo,
-    StreamingNodeAssignment, StreamingNodeInfo, StreamingVersion, VersionPair,
+    AssignmentDiscoverResponse, CChannelAssignment, CChannelMeta, FullStreamingNodeAssignmentWithVersion,
+    PChannelAccessMode, PChannelInfo, StreamingNodeAssignment, StreamingNodeInfo, StreamingVersion, VersionPair,
 };
 use roost_state_machine::state::{Event, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -171,7 +171,10 @@ fn build_snapshot(view: &View<'_>) -> io::Result<FullStreamingNodeAssignmentWith
         }
     }
     for row in rows.into_iter().filter(|row| row.state() == PChannelState::Assigned) {
-        let store::PChannel { name, term, access_mode, node, .. } = row;
+        // Clients then open no producer, but delegators go on reading.
+        let access_mode =
+            if row.is_held() { PChannelAccessMode::PchannelAccessReadonly.into() } else { row.access_mode };
+        let store::PChannel { name, term, node, .. } = row;
         let owner = node.and_then(|node| assignments.get_mut(&node.server_id));
         if let Some(owner) = owner {
             owner.channels.push(PChannelInfo { name, term, access_mode });

@@ -12,9 +12,11 @@ const BY_NUMBER = new Intl.Collator("en", { numeric: true });
 export function nodes() {
   const alarms = current(read("alarm list"))?.alarms ?? [];
   const recoveries = current(read("node recoveries"))?.recoveries ?? [];
+  const wal = current(read("wal status"));
   return [
     heading("Nodes", "The members of Roost, and the processes of Milvus that they coordinate."),
     alarms.length > 0 && card("Alarms", alarmTable(alarms)),
+    wal?.change?.ended_ms === null && card(`Change of the WAL to ${wal.change.target}`, walChange(wal)),
     card("Members", when(status(), members)),
     card("Milvus' nodes", when(read("node list", { options: { stale: true } }), workers)),
     recoveries.length > 0 && card("Replaced query nodes", recoveryTable(recoveries)),
@@ -143,4 +145,15 @@ function channels(list) {
     ],
     ["Channels", ([, all]) => [h("div.chips", {}, all.map(mark)), reasons(all)], "wide"],
   ]);
+}
+
+/** @param {Reports["wal status"]} wal */
+function walChange(wal) {
+  const sorted = wal.channels.toSorted((one, other) => BY_NUMBER.compare(one.name, other.name));
+  const done = sorted.filter((one) => one.stage === "done").length;
+  const stages = table([...Map.groupBy(sorted, (one) => one.stage)], null, [
+    ["Stage", ([stage]) => pill(stage === "done" ? "good" : "warn", stage ?? "")],
+    ["Channels", ([, all]) => all.map((one) => one.name.split("_").at(-1)).join(", "), "wide"],
+  ]);
+  return [wal.change?.obstacle && notice(wal.change.obstacle), progress(done / sorted.length), stages];
 }

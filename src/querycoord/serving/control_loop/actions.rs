@@ -200,6 +200,10 @@ impl ControlLoop<'_> {
         is_cleared
     }
 
+    pub fn is_watching(&self, pchannel: &str) -> bool {
+        self.tracker.is_watching(pchannel)
+    }
+
     fn next_stamp(&mut self) -> RpcStamp {
         self.last_msg_id += 1;
         RpcStamp { version: self.next_version(), msg_id: self.last_msg_id }

@@ -20,6 +20,7 @@ use roost_state_machine::pb::query::{
 use roost_state_machine::pb::schema::CollectionSchema;
 use roost_state_machine::pb::{data, index, store};
 use roost_state_machine::state::cluster::worker::is_milvus3;
+use roost_state_machine::state::streaming::wal_change;
 use roost_state_machine::state::{View, to_pairs};
 
 use super::action::Action;
@@ -126,6 +127,10 @@ impl<'t> RpcBuilder<'t> {
         Ok(match action {
             Action::Watch { channel, node, replica } => {
                 let Some(channel) = self.target.channels.get(channel) else { return Ok(None) };
+                let seek = channel.info.seek_position.clone().unwrap_or_default();
+                if !wal_change::may_watch(view.as_ref(), &channel.info.channel_name, &seek)? {
+                    return Ok(None);
+                }
                 Some(QueryRpc::Watch(Box::new(self.watch(view, channel, *node, *replica, stamp)?)))
             }
             Action::Sync { channel, node, replica } => {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
+
 use super::super::action::{Action, ActionKey, LoadCause};
 use super::super::load_queue::LoadQueue;
 use super::super::target::QueryTarget;
@@ -15,6 +17,13 @@ impl ActionTracker {
         let pending = entries(&self.pending, collection)
             .map(|(key, entry)| (key, entry.action.segment_to_load().and(entry.action.worker())));
         backing_off.map(|(key, _)| (key, None)).chain(pending).map(|(key, worker)| (key.clone(), worker)).collect()
+    }
+
+    /// Whether a delegator of one of the pchannel's vchannels is being started.
+    pub fn is_watching(&self, pchannel: &str) -> bool {
+        let is_watch =
+            |action: &Action| matches!(action, Action::Watch { channel, .. } if to_pchannel(channel) == pchannel);
+        self.pending.values().any(|entry| is_watch(&entry.action))
     }
 
     pub fn has_pending(&self, collection: i64) -> bool {

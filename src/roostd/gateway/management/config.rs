@@ -52,7 +52,7 @@ fn parse_changes(body: &JsonFields) -> Result<Vec<Change>, RouteError> {
             return Err(RouteError::bad_request("all configs must have a non-empty key"));
         }
         if name.contains("mqtype") {
-            let reason = "mqtype configuration cannot be modified: Roost cannot change the WAL of a cluster";
+            let reason = "mqtype configuration cannot be modified: use /management/wal/alter";
             return Err(RouteError::bad_request(format!("{reason}. Invalid key: {key}")));
         }
         if !seen.insert(name) {

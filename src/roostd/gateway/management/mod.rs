@@ -11,6 +11,7 @@ mod garbage;
 mod nodes;
 mod request;
 mod streaming;
+mod wal;
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -61,7 +62,7 @@ async fn route(ctx: &RouteContext<'_>) -> RouteResult {
         "config/alter" => config::alter(ctx).await,
         "config/get" => config::get(ctx).await,
         "check/ready" => check_ready(ctx),
-        "wal/alter" => alter_wal(ctx),
+        "wal/alter" => wal::alter(ctx).await,
         "stop" => Err(RouteError::not_implemented("Roost does not stop on /management/stop: send SIGTERM to roostd")),
 
         // Milvus serves these only on proxies. Tools that use one address for all routes need them here.
@@ -99,12 +100,4 @@ fn check_ready(ctx: &RouteContext<'_>) -> RouteResult {
     }
     let reasons = ctx.services.health.not_ready_reasons();
     if reasons.is_empty() { Ok(ok_body()) } else { Err(RouteError::call_failed(action, &reasons.join("; "))) }
-}
-
-fn alter_wal(ctx: &RouteContext<'_>) -> RouteResult {
-    ctx.require_method(&http::Method::POST)?;
-    Err(RouteError::not_implemented(
-        "Roost cannot change the WAL of a cluster (/management/wal/alter): \
-         start a new cluster on the other WAL, and move the collections with milvus-backup",
-    ))
 }

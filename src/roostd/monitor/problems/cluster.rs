@@ -11,7 +11,7 @@ use super::draft::{ProblemDraft, degraded, sentence, unhealthy, with_period};
 use super::{
     BACKUP_FAILING, BROADCAST_LATE, CHANNEL_WAITING, CHECK_FAILED, CLOCK_AHEAD, EXPORTED, LEADER_NOT_READY,
     LEADER_STARTING, MIGRATION_OPEN, NO_BACKUPS, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED, REQUESTS_DENIED,
-    RESTORE_UNFINISHED, SETTING_IGNORED, WAL_MISMATCH,
+    RESTORE_UNFINISHED, SETTING_IGNORED, WAL_CHANGE_BLOCKED, WAL_MISMATCH,
 };
 use crate::backup::BackupProblem;
 
@@ -118,8 +118,16 @@ pub(super) fn wal_kind_mismatch(mismatch: &str) -> ProblemDraft {
     degraded(WAL_MISMATCH, "channels")
         .title("Channels are in different kinds of WAL, so every streaming node needs access to all of them")
         .cause(sentence(mismatch))
-        .remedy("Keep these WALs running. Give all Milvus nodes the same mq.type, which decides for new channels.")
-        .command("channel list")
+        .remedy("Keep these WALs running, and move all channels to one of them with `roostctl wal change`.")
+        .command("wal status")
+}
+
+pub(super) fn wal_change_blocked(obstacle: &str) -> ProblemDraft {
+    degraded(WAL_CHANGE_BLOCKED, "channels")
+        .title("The change of the WAL makes no progress")
+        .cause(sentence(obstacle))
+        .remedy("Remove the cause, and the change goes on by itself. Keep both WALs running until it has ended.")
+        .command("wal status")
 }
 
 pub(super) fn unfenced(reason: &str) -> ProblemDraft {

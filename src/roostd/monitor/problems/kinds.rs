@@ -84,8 +84,11 @@ kinds! {
     /// Correct the side that is wrong, and restart it. With `milvus.config_dir`, Roost reads Milvus' own files.
     NAME_MISMATCH = "name_mismatch",
     /// Channels are in different kinds of WAL, so every streaming node needs access to all of them.
-    /// Keep these WALs running. Give all Milvus nodes the same `mq.type`, which decides for new channels.
+    /// Keep these WALs running, and move all channels to one of them with `roostctl wal change`.
     WAL_MISMATCH = "log_mismatch",
+    /// A change of the WAL makes no progress. A channel that is draining, closing or opening takes no writes.
+    /// Remove the reported cause, and the change goes on by itself. Keep both WALs running until it has ended.
+    WAL_CHANGE_BLOCKED = "wal_change_blocked",
     /// Some channels are not open on a streaming node, so writes to them wait or fail.
     /// Start a streaming node. If there is one, read its log, and look for frozen nodes and pinned channels.
     CHANNEL_UNSERVED = "channel_unserved",

@@ -102,6 +102,7 @@ impl Diagnosis<'_> {
             Finding::LateBroadcast { .. } if serving::has_lost_channels(all) => None,
             Finding::LateBroadcast { oldest, pending } => Some(cluster::late_broadcast(oldest, *pending)),
             Finding::WalKindMismatch(message) => Some(cluster::wal_kind_mismatch(message)),
+            Finding::WalChangeBlocked(obstacle) => Some(cluster::wal_change_blocked(obstacle)),
             Finding::Unfenced(message) => Some(cluster::unfenced(message)),
             Finding::Restore(finding) => Some(cluster::restore(finding)),
             Finding::Replication => Some(cluster::replication()),

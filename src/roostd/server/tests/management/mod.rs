@@ -55,8 +55,10 @@ fn assert_rejected((status, body): (u16, Value), expected: u16, cause: &str) {
 async fn every_refusal_names_its_cause() {
     let nodes = cluster().await;
     for (method, route, body, status, cause) in [
-        ("POST", "wal/alter", r#"{"target_wal_name":"kafka"}"#, 501, "cannot change the WAL"),
         ("GET", "wal/alter", "", 405, "use POST"),
+        ("POST", "wal/alter", "{}", 400, "target_wal_name is required"),
+        ("POST", "wal/alter", r#"{"target_wal_name":"nats"}"#, 400, "unknown target_wal_name"),
+        ("POST", "wal/alter", r#"{"target_wal_name":"Kafka"}"#, 500, "no streaming node has joined yet"),
         ("GET", "stop?role=mixcoord", "", 501, "SIGTERM"),
         ("GET", "rootcoord/ez/backup?db_name=default", "", 500, "no encrypted databases"),
         ("GET", "check/ready?role=querynode", "", 500, "mixcoord"),
