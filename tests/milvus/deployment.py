@@ -90,7 +90,7 @@ class Node(Process):
         self.port = FIRST_PORT + 2 * number
         # A streaming node contains a query node.
         self.query_port = self.port + 1
-        monitoring_port = self._monitoring_port = FIRST_MONITORING_PORT + number
+        monitoring_port = self.monitoring_port = FIRST_MONITORING_PORT + number
         name = f"{role}{number}"
         settings = milvus.variables() | {
             "MILVUSCONF": str(milvus.configs),
@@ -111,7 +111,7 @@ class Node(Process):
 
     def wait_until_listening(self) -> None:
         """From here on the process is Milvus itself, and no longer a script that starts it."""
-        eventually(f"{self.home.name} listens", lambda: listens(self._monitoring_port))
+        eventually(f"{self.home.name} listens", lambda: listens(self.monitoring_port))
 
     def version(self) -> str:
         """Returns the minor version, such as 2.6."""
@@ -119,7 +119,7 @@ class Node(Process):
 
     def release(self) -> str:
         """Returns the whole version, such as 2.6.20."""
-        with closing(HTTPConnection("127.0.0.1", self._monitoring_port, timeout=PATIENCE_SECONDS)) as connection:
+        with closing(HTTPConnection("127.0.0.1", self.monitoring_port, timeout=PATIENCE_SECONDS)) as connection:
             connection.request("GET", "/metrics")
             metrics = connection.getresponse().read().decode()
         found = re.search(r'^milvus_build_info\{.*version="v?(\d+(?:\.\d+)+)', metrics, re.MULTILINE)
@@ -269,6 +269,15 @@ def reaches_proxy(uri: str, token: str) -> bool:
     with grpc.insecure_channel(uri.removeprefix("http://")) as channel:
         answer = MilvusServiceStub(channel).Query(request, metadata=login, timeout=PATIENCE_SECONDS)
     return request.collection_name in answer.status.reason
+
+
+def alter_wal(address: str, target: str, secret: str = "") -> tuple[int, str]:
+    """Calls Milvus' route that changes the WAL. Returns the HTTP status and the message."""
+    headers = {"Authorization": f"Bearer {secret}"} if secret else {}
+    with closing(HTTPConnection(address, timeout=PATIENCE_SECONDS)) as connection:
+        connection.request("POST", "/management/wal/alter", json.dumps({"target_wal_name": target}), headers)
+        response = connection.getresponse()
+        return response.status, json.load(response)["msg"]
 
 
 @contextmanager

@@ -48,7 +48,7 @@ def broker(log: str, home: Path) -> Process | None:
     return start(home) if start else None
 
 
-def kafka(home: Path) -> Process:
+def kafka(home: Path, message_bytes: int = 10 << 20) -> Process:
     settings = {
         "process.roles": "broker,controller",
         "node.id": "1",
@@ -61,7 +61,7 @@ def kafka(home: Path) -> Process:
         "offsets.topic.replication.factor": "1",
         "offsets.topic.num.partitions": "1",
         # As docs/reference/milvus.md requires.
-        "message.max.bytes": "10485760",
+        "message.max.bytes": str(message_bytes),
     }
     home.mkdir()
     file = home / "server.properties"

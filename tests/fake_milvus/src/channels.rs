@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use roost_state_machine::pb::common::WalName;
 use roost_state_machine::pb::messages::MessageType;
 use roost_state_machine::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
 use tokio::sync::watch;
@@ -41,6 +42,8 @@ pub struct OpenChannel {
     pub info: PChannelInfo,
     pub server_id: i64,
     pub wal: Arc<Wal>,
+    /// The kind in which the WAL was opened.
+    pub kind: WalName,
     serving: watch::Sender<bool>,
 }
 
@@ -109,8 +112,9 @@ impl ChannelManager {
         }
         let read_only = info.access_mode == PChannelAccessMode::PchannelAccessReadonly as i32;
         let wal = if read_only { wals.get(&info.name) } else { wals.open(&info.name, info.term, self.server_id) }?;
+        let kind = wal.kind();
         let open =
-            OpenChannel { info: info.clone(), server_id: self.server_id, wal, serving: watch::Sender::new(true) };
+            OpenChannel { info: info.clone(), server_id: self.server_id, wal, kind, serving: watch::Sender::new(true) };
         let assignment = Assignment { term: info.term, open: Some(Arc::new(open)) };
         if let Some(Assignment { open: Some(previous), .. }) = state.by_name.insert(info.name.clone(), assignment) {
             previous.close();

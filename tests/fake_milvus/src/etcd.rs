@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prost::Message as _;
 use roost_cluster::client::{Membership, Registration};
 use roost_cluster::peers::Peers;
 use roost_state_machine::pb::etcd::api::auth_client::AuthClient;
@@ -18,6 +19,7 @@ use roost_state_machine::pb::etcd::api::{
 };
 use roost_state_machine::pb::session::Role;
 use roost_state_machine::state::cluster::worker::is_milvus3;
+use roost_state_machine::state::streaming::pchannel::{RecoveryCheckpoint, recovery_key};
 use serde::Serialize;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
@@ -198,6 +200,30 @@ impl EtcdSessionClient {
             }
         }
         Err(Status::aborted("others were always faster at taking a server id"))
+    }
+
+    pub async fn recovery_checkpoint(&self, pchannel: &str) -> Result<Option<RecoveryCheckpoint>, Status> {
+        let range = RangeRequest { key: recovery_key(&self.root, pchannel), ..RangeRequest::default() };
+        let response =
+            self.call(|channel, range| async move { KvClient::new(channel).range(range).await }, range).await;
+        if response.is_err() {
+            self.log_in().await?;
+        }
+        Ok(response?.kvs.first().and_then(|row| RecoveryCheckpoint::decode(row.value.as_slice()).ok()))
+    }
+
+    pub async fn save_recovery_checkpoint(
+        &self,
+        pchannel: &str,
+        checkpoint: &RecoveryCheckpoint,
+    ) -> Result<(), Status> {
+        let key = recovery_key(&self.root, pchannel);
+        let put = PutRequest { key, value: checkpoint.encode_to_vec(), ..PutRequest::default() };
+        let result = self.put_if(Vec::new(), vec![put]).await;
+        if result.is_err() {
+            self.log_in().await?;
+        }
+        result.map(drop)
     }
 
     async fn put_if(&self, compare: Vec<Compare>, puts: Vec<PutRequest>) -> Result<bool, Status> {

@@ -96,12 +96,12 @@ impl Flusher {
             end.mark_unchanged();
             loop {
                 self.node.inject_delay().await;
-                let records = self.pchannel.wal.records(next, READ_BATCH_SIZE);
+                let records = self.pchannel.wal.records_in(self.pchannel.kind, next, READ_BATCH_SIZE);
                 let Some(last) = records.last() else { break };
                 next = last.offset + 1;
                 for record in &records {
                     self.process(record).await?;
-                    self.pchannel.wal.checkpoint().advance_past(record.offset);
+                    self.pchannel.wal.checkpoint().advance_past(record);
                 }
                 self.advance(last, IDLE_LAG);
                 (wake_at, is_idle) = (wake_at.min(Instant::now() + interval), false);
@@ -133,7 +133,7 @@ impl Flusher {
         let reply = call_datacoord!(&self.node, GetChannelRecoveryInfo, get_channel_recovery_info, request).await?;
         let Some(info) = reply.and_then(|reply| reply.info) else { return Ok(None) };
         let Some(start) = info.seek_position.filter(|position| position.timestamp < u64::MAX) else { return Ok(None) };
-        if message::offset_of(&start).is_none() {
+        if message::offset_of(&start).is_none() || start.wal_name() != self.pchannel.kind {
             self.node.crash(&format!("{vchannel} is to go on from an id that is none: {:?}", start.msg_id));
             return Ok(None);
         }
@@ -220,7 +220,7 @@ impl Flusher {
         if record.time_tick <= channel.start.timestamp {
             return Ok(());
         }
-        let position = message::position(&vchannel, record.offset, record.time_tick);
+        let position = message::position(&vchannel, record);
         match kind {
             MessageType::CreateSegment => {
                 let FlushMessageHeader { collection_id, partition_id, segment_id } = message::header(properties);
@@ -285,7 +285,7 @@ impl Flusher {
         for (vchannel, channel) in &mut self.channels {
             let behind = record.offset.saturating_sub(message::offset_of(&channel.last).unwrap_or_default());
             if behind >= lag && record.time_tick > channel.last.timestamp {
-                channel.last = message::position(vchannel, record.offset, record.time_tick);
+                channel.last = message::position(vchannel, record);
             }
         }
     }
@@ -294,14 +294,14 @@ impl Flusher {
         let collection_id = self.pchannel.wal.shards().get(vchannel).map(|shard| shard.collection_id);
         let Some(collection_id) = collection_id.filter(|_| record.offset >= self.opened_at) else { return };
         self.node.world.fields.unmark_dropped(collection_id);
-        let start = message::position(vchannel, record.offset, record.time_tick);
+        let start = message::position(vchannel, record);
         let channel = VChannelState { collection_id, last: start.clone(), start, ..VChannelState::default() };
         self.channels.entry(vchannel.to_owned()).or_insert(channel);
     }
 
     async fn drop_vchannel(&mut self, vchannel: &str, record: &WalRecord) -> Result<(), Status> {
         if let Some(channel) = self.channels.get_mut(vchannel) {
-            let position = message::position(vchannel, record.offset, record.time_tick);
+            let position = message::position(vchannel, record);
             channel.last = position.clone();
             let buffered = channel.segments.iter().filter(|(_, buffer)| buffer.unsaved_rows() > 0);
             self.node.world.fields.mark_dropped(channel.collection_id);

@@ -211,7 +211,7 @@ impl Producer {
             Ok((record, segment_ids)) => {
                 let extra = ManualFlushExtraResponse { segment_ids };
                 let is_manual_flush = message::kind(&record.message.properties) == Some(MessageType::ManualFlush);
-                let id = Some(message::id(record.offset));
+                let id = record.message.id.clone();
                 let result = ProduceMessageResponseResult {
                     last_confirmed_id: id.clone(),
                     id,

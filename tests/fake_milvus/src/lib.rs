@@ -48,6 +48,7 @@ mod proxy;
 mod query_node;
 mod query_state;
 pub mod reactions;
+mod recovery_key;
 mod register;
 mod replay;
 mod retries;
@@ -127,14 +128,14 @@ async fn simulate(args: RunArgs) -> io::Result<()> {
     telemetry::init(&LogConfig { level: args.log_level.clone(), format: LogFormat::Text, ..LogConfig::default() })
         .map_err(io::Error::other)?;
     let (_trigger, shutdown) = shutdown::on_signals()?;
-    if args.unfenced {
-        message::use_pulsar();
-    }
     let wals = Arc::new(Wals::new(!args.unfenced));
     let store = SimStore::new(args.names.store_root.clone(), args.store.clone(), args.row_bytes);
     let sync_period = args.sync_period.map(std::time::Duration::from_secs);
     let world = World::new(wals.clone(), store, args.endpoints.clone(), args.secret.as_deref(), sync_period);
     let clients = SessionClients::new(&args);
+    if !args.names.wals.is_empty() {
+        world.keep_recovery_keys(clients.etcd.clone());
+    }
     let tls = args.tls.as_deref().map_or(Ok(None), wire::acceptor)?;
     let mut nodes = Vec::new();
     for (role, number) in roles(&args)?.into_iter().zip(1..) {

@@ -18,9 +18,9 @@ use super::channels::ChannelManager;
 use super::flusher::Flusher;
 use super::node::Node;
 use super::replay::replay;
-use super::single_writer;
 use super::ticks::clock_tick;
 use super::wal::{LOGICAL_BITS, WalError};
+use super::{recovery_key, single_writer};
 
 /// The service by which the coordinator assigns pchannels to a node.
 pub struct ManagerService {
@@ -99,6 +99,7 @@ impl StreamingNodeManagerService for ManagerService {
         let info = require_pchannel(request.into_inner().pchannel)?;
         if info.access_mode != PChannelAccessMode::PchannelAccessReadonly as i32 {
             let wal = self.node.world.wals.get(&info.name)?;
+            recovery_key::load(&self.node, &wal, info.term).await?;
             replay(&self.node, &wal, info.term).await?;
         }
         channels.assign(&self.node.world.wals, &info)?;
@@ -119,7 +120,11 @@ impl StreamingNodeManagerService for ManagerService {
         let channels = admit(&self.node, request.metadata()).await?;
         let info = require_pchannel(request.into_inner().pchannel)?;
         refuse_if_kept(&self.node, info.term).await?;
+        let open = channels.get(&info).ok().filter(|open| !open.is_read_only());
         channels.remove(&info)?;
+        if let Some(closed) = open {
+            recovery_key::save_at_close(&self.node, &closed).await;
+        }
         tracing::debug!(node = self.node.number(), pchannel = info.name, term = info.term, "removed");
         Ok(Response::new(StreamingNodeManagerRemoveResponse {}))
     }

@@ -1,7 +1,6 @@
 //! Reads and writes the properties and ids of WAL messages. The short property keys are those of Milvus 2.6.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -76,13 +75,13 @@ pub fn version_mismatch(properties: &BTreeMap<String, String>) -> Option<String>
 }
 
 /// Adds the id and the properties that the WAL assigns on append.
-pub fn into_immutable(message: Message, offset: u64, time_tick: u64, term: i64) -> ImmutableMessage {
+pub fn into_immutable(message: Message, id: MessageId, time_tick: u64, term: i64) -> ImmutableMessage {
     let mut properties = message.properties;
     properties.insert(TIME_TICK.to_owned(), base36(time_tick));
     properties.insert(TERM.to_owned(), base36(term.unsigned_abs()));
     // Time ticks are assigned in offset order, so each message is its own last confirmed message.
-    properties.insert(LAST_CONFIRMED.to_owned(), id(offset).id);
-    ImmutableMessage { id: Some(id(offset)), payload: message.payload, properties }
+    properties.insert(LAST_CONFIRMED.to_owned(), id.id.clone());
+    ImmutableMessage { id: Some(id), payload: message.payload, properties }
 }
 
 /// Woodpecker's id of a message. The first one, 0/0, is encoded as no bytes at all.
@@ -103,55 +102,56 @@ struct PulsarMessageId {
     entry: u64,
 }
 
-static IS_PULSAR: AtomicBool = AtomicBool::new(false);
-
-/// Makes all WALs in this process use Pulsar's message ids.
-pub fn use_pulsar() {
-    IS_PULSAR.store(true, Ordering::Relaxed);
-}
-
-fn wal_name() -> WalName {
-    if IS_PULSAR.load(Ordering::Relaxed) { WalName::Pulsar } else { WalName::WoodPecker }
-}
-
-fn encode_id(offset: u64) -> Vec<u8> {
+fn encode_id(kind: WalName, offset: u64) -> Vec<u8> {
     let segment = offset / SEGMENT_ENTRIES;
     let entry = offset % SEGMENT_ENTRIES;
-    match wal_name() {
+    match kind {
+        WalName::Kafka => offset.to_le_bytes().to_vec(),
         WalName::Pulsar => PulsarMessageId { ledger: segment, entry }.encode_to_vec(),
         _ => LogMessageId { segment, entry }.encode_to_vec(),
     }
 }
 
-fn decode_id(bytes: &[u8]) -> Option<u64> {
-    let LogMessageId { segment, entry } = LogMessageId::decode(bytes).ok()?;
-    segment.checked_mul(SEGMENT_ENTRIES)?.checked_add(entry)
+fn decode_id(kind: WalName, bytes: &[u8]) -> Option<u64> {
+    match kind {
+        WalName::Kafka => bytes.try_into().ok().map(u64::from_le_bytes),
+        WalName::Pulsar | WalName::WoodPecker => {
+            let LogMessageId { segment, entry } = LogMessageId::decode(bytes).ok()?;
+            segment.checked_mul(SEGMENT_ENTRIES)?.checked_add(entry)
+        }
+        _ => None,
+    }
 }
 
 /// Returns the id of the message at `offset`.
-pub fn id(offset: u64) -> MessageId {
-    MessageId { id: BASE64_STANDARD.encode(encode_id(offset)), wal_name: wal_name().into() }
+pub fn id(kind: WalName, offset: u64) -> MessageId {
+    let id = if kind == WalName::Kafka { base36(offset) } else { BASE64_STANDARD.encode(encode_id(kind, offset)) };
+    MessageId { id, wal_name: kind.into() }
 }
 
 /// The offset that an id stands for.
 pub fn offset(id: &MessageId) -> Option<u64> {
-    decode_id(&BASE64_STANDARD.decode(&id.id).ok()?)
+    match id.wal_name() {
+        WalName::Kafka => u64::from_str_radix(&id.id, 36).ok(),
+        WalName::Pulsar => decode_id(WalName::Pulsar, &BASE64_STANDARD.decode(&id.id).ok()?),
+        _ => decode_id(WalName::WoodPecker, &BASE64_STANDARD.decode(&id.id).ok()?),
+    }
 }
 
 /// Returns the position of a message, as reported to the coordinator.
-pub fn position(vchannel: &str, offset: u64, timestamp: u64) -> MsgPosition {
+pub fn position(vchannel: &str, record: &WalRecord) -> MsgPosition {
     MsgPosition {
         channel_name: vchannel.to_owned(),
-        msg_id: encode_id(offset),
-        timestamp,
-        wal_name: wal_name().into(),
+        msg_id: encode_id(record.kind, record.offset),
+        timestamp: record.time_tick,
+        wal_name: record.kind.into(),
         ..MsgPosition::default()
     }
 }
 
 /// Decodes the offset of a position from the coordinator. `None` means an invalid id, which crashes a Milvus node.
 pub fn offset_of(position: &MsgPosition) -> Option<u64> {
-    decode_id(&position.msg_id).filter(|_| position.wal_name == i32::from(wal_name()))
+    decode_id(position.wal_name(), &position.msg_id)
 }
 
 pub fn vchannel(properties: &BTreeMap<String, String>) -> Option<&str> {
@@ -247,11 +247,17 @@ mod tests {
         assert!(version_mismatch(&wrong).is_none() && is_control(&wrong));
         wrong.insert("_v".into(), "2".into());
         assert_eq!(version_mismatch(&wrong).unwrap(), "CreateCollection has _v 2, its readers expect 1");
-        let place = position("dml_0_449v0", 258, 9);
-        assert_eq!((offset_of(&place), offset(&id(258))), (Some(258), Some(258)));
-        assert_eq!(place.msg_id, [8, 2, 16, 58]);
-        let first = position("dml_0_449v0", 0, 9);
-        assert_eq!((first.msg_id.len(), offset_of(&first), id(0).id.len()), (0, Some(0), 0));
+    }
+
+    #[test]
+    fn each_kind_of_wal_has_its_ids() {
+        let at = |kind, offset| position("v", &WalRecord { kind, offset, time_tick: 9, message: Default::default() });
+        for kind in [WalName::WoodPecker, WalName::Kafka, WalName::Pulsar] {
+            assert_eq!((offset_of(&at(kind, 258)), offset(&id(kind, 258))), (Some(258), Some(258)));
+        }
+        assert_eq!(at(WalName::WoodPecker, 258).msg_id, [8, 2, 16, 58]);
+        let first = at(WalName::WoodPecker, 0);
+        assert_eq!((first.msg_id.len(), offset_of(&first), id(WalName::WoodPecker, 0).id.len()), (0, Some(0), 0));
         assert_eq!(offset_of(&MsgPosition::default()), None);
     }
 }

@@ -15,6 +15,9 @@ pub struct ConfiguredNames {
     /// Their msgChannel.chanNamePrefix.cluster: they refuse calls that name another one [default: any]
     #[arg(long, value_name = "NAME")]
     cluster_name: Option<String>,
+    /// The kinds of WAL that they reach. They then keep recovery checkpoints in the etcd API, so the WAL can change
+    #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = ["woodpecker", "kafka", "pulsar"])]
+    pub wals: Vec<String>,
 }
 
 impl ConfiguredNames {
@@ -29,6 +32,13 @@ impl ConfiguredNames {
 
     /// Serves ShowConfigurations. Milvus returns each configuration key in lower case, with and without its dots.
     pub fn configurations(&self, pattern: &str) -> Option<Vec<KeyValuePair>> {
+        let broker = |key: &str| Some(vec![KeyValuePair { key: key.to_owned(), value: "localhost".to_owned() }]);
+        match pattern {
+            "kafka" => return broker("kafka.brokerlist"),
+            "pulsar" => return broker("pulsar.address"),
+            "woodpecker" => return Some(Vec::new()),
+            _ => {}
+        }
         let root = self.store_root.as_deref()?;
         let is_local = root.starts_with('/');
         let settings = [

@@ -57,7 +57,7 @@ impl NodeService {
             return Err(MilvusError(code::INTERNAL, "the schema lacks the system fields".to_owned()));
         }
         self.node.query_state().file_resources.check(request.schema.as_ref())?;
-        self.node.query_state().add(Delegator::watch(&self.node.world, request)?);
+        self.node.query_state().add(Delegator::watch(&self.node, request)?);
         Ok(())
     }
 
@@ -208,9 +208,26 @@ impl QueryNode for NodeService {
 
     async fn get_statistics(
         &self,
-        _: Request<query::GetStatisticsRequest>,
+        request: Request<query::GetStatisticsRequest>,
     ) -> RpcResult<internal::GetStatisticsResponse> {
-        Err(unsupported("GetStatistics"))
+        self.admit(&request).await?;
+        let query::GetStatisticsRequest { req, dml_channels, .. } = request.into_inner();
+        self.crash_if_missing("GetStatistics", req.is_none())?;
+        let count = async {
+            let mut count = 0;
+            for vchannel in &dml_channels {
+                count += self.delegator(vchannel)?.rows(&[]).await?.len();
+            }
+            Ok(count)
+        };
+        let count = count.await;
+        let stat = |count: &usize| common::KeyValuePair { key: "row_count".to_owned(), value: count.to_string() };
+        let stats = count.iter().map(stat).collect();
+        Ok(Response::new(internal::GetStatisticsResponse {
+            base: None,
+            status: Some(to_status(count.map(drop))),
+            stats,
+        }))
     }
 
     async fn query(&self, _: Request<query::QueryRequest>) -> RpcResult<internal::RetrieveResults> {

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::flusher_calls::call_datacoord;
 use super::message;
 use super::node::Node;
-use super::wal::Wal;
+use super::wal::{Wal, WalRecord};
 
 /// A larger jump in the term can only come from a restore.
 pub const RESTORE_TERM_GAP: i64 = 1 << 19;
@@ -20,6 +20,7 @@ pub const RESTORE_TERM_GAP: i64 = 1 << 19;
 pub struct RecoveryCheckpoint {
     term: i64,
     offset: u64,
+    time_tick: u64,
 }
 
 impl RecoveryCheckpoint {
@@ -28,13 +29,25 @@ impl RecoveryCheckpoint {
         self.offset
     }
 
-    pub fn advance_past(&mut self, offset: u64) {
-        self.offset = self.offset.max(offset + 1);
+    /// Returns the time tick of the last message that an owner has read.
+    pub fn time_tick(&self) -> u64 {
+        self.time_tick
+    }
+
+    pub fn advance_past(&mut self, record: &WalRecord) {
+        self.offset = self.offset.max(record.offset + 1);
+        self.time_tick = self.time_tick.max(record.time_tick);
+    }
+
+    /// Goes to the start of another kind of WAL, whose messages begin after this time tick.
+    pub fn restart(&mut self, time_tick: u64) {
+        self.offset = 0;
+        self.time_tick = time_tick;
     }
 
     fn open(&mut self, term: i64) -> u64 {
         if term.saturating_sub(self.term) > RESTORE_TERM_GAP {
-            self.offset = 0;
+            self.restart(0);
         }
         self.term = self.term.max(term);
         self.offset
@@ -56,7 +69,7 @@ pub async fn replay(node: &Node, wal: &Wal, term: i64) -> Result<(), Status> {
         if message::kind(properties) == Some(MessageType::DropCollection) && !message::is_control(properties) {
             report_drop(node, wal, message::vchannel(properties).unwrap_or_default()).await?;
         }
-        wal.checkpoint().advance_past(record.offset);
+        wal.checkpoint().advance_past(&record);
     }
     Ok(())
 }

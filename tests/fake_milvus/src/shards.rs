@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
+use roost_state_machine::pb::common::WalName;
 use roost_state_machine::pb::messages::{
     AlterCollectionMessageBody, AlterCollectionMessageHeader, CreatePartitionMessageHeader, DeleteMessageHeader,
     DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, Message,
@@ -45,6 +46,8 @@ pub struct Shard {
     pub partitions: BTreeSet<i64>,
     /// By partition: the id and row count of the growing segment.
     growing: BTreeMap<i64, (i64, usize)>,
+    /// The same for the other kinds of WAL, to which a restore can return.
+    parked: BTreeMap<WalName, BTreeMap<i64, (i64, usize)>>,
 }
 
 impl Shard {
@@ -97,6 +100,14 @@ impl Shards {
         self.by_vchannel.get(vchannel).map_or(0, |shard| shard.schema_at(time_tick).version)
     }
 
+    /// A node knows only the growing segments of the WAL that it reads.
+    pub fn switch_kind(&mut self, old: WalName, new: WalName) {
+        for shard in self.by_vchannel.values_mut() {
+            let growing = shard.parked.remove(&new).unwrap_or_default();
+            shard.parked.insert(old, std::mem::replace(&mut shard.growing, growing));
+        }
+    }
+
     pub fn remove(&mut self, vchannel: &str) {
         self.by_vchannel.remove(vchannel);
     }
@@ -127,6 +138,7 @@ impl Shards {
                     storage_versions: BTreeMap::new(),
                     partitions: body.partition_i_ds.into_iter().collect(),
                     growing: BTreeMap::new(),
+                    parked: BTreeMap::new(),
                 };
                 // A duplicate message changes nothing.
                 self.by_collection.entry(shard.collection_id).or_insert_with(|| vchannel.to_owned());

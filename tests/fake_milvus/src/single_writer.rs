@@ -10,7 +10,7 @@ use super::world::World;
 
 /// Called when a node has opened a pchannel for appends.
 pub fn check(world: &Arc<World>, open: &OpenChannel) {
-    if world.wals.is_fenced() {
+    if open.wal.is_fenced() {
         return;
     }
     let name = &open.info.name;

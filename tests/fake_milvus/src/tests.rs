@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use roost_cluster::client::{Coordinators, Registration};
 use roost_milvus::nodes::streaming_error::streaming_code;
+use roost_state_machine::pb::common::WalName;
 use roost_state_machine::pb::messages::Message;
 use roost_state_machine::pb::session::{Resources, Role};
 use roost_state_machine::pb::sim::{Knobs, Power};
@@ -189,12 +190,15 @@ async fn wal_survives_a_channel_move() {
     let (_two, second) = fixture.node(8).await;
     first.assign(2).await.unwrap();
     let mut producer = first.produce(2).await.unwrap();
-    assert_eq!(producer.append("dml_0_449v0").await.unwrap(), crate::message::id(0).id);
+    assert_eq!(producer.append("dml_0_449v0").await.unwrap(), crate::message::id(WalName::WoodPecker, 0).id);
     assert_eq!(producer.append("dml_1_449v0").await, Err(StreamingCode::InvaildArgument), "of another pchannel");
     first.remove(2).await.unwrap();
     assert_eq!(producer.append("dml_0_449v0").await, Err(StreamingCode::ChannelFenced));
     second.assign(3).await.unwrap();
-    assert_eq!(second.produce(3).await.unwrap().append("dml_0_450v0").await.unwrap(), crate::message::id(1).id);
+    assert_eq!(
+        second.produce(3).await.unwrap().append("dml_0_450v0").await.unwrap(),
+        crate::message::id(WalName::WoodPecker, 1).id
+    );
     assert_eq!(streaming_code(&first.assign(2).await.unwrap_err()), Some(StreamingCode::IgnoredOperation));
     assert_eq!(streaming_code(&second.produce(2).await.err().unwrap()), Some(StreamingCode::UnmatchedChannelTerm));
 
@@ -229,7 +233,10 @@ async fn a_paused_owner_that_comes_back_appends_nothing() {
     old.set_power(Power::Paused);
     let hanging = tokio::spawn(async move { producer.append("dml_0").await });
     second.assign(3).await.unwrap();
-    assert_eq!(second.produce(3).await.unwrap().append("dml_0").await.unwrap(), crate::message::id(1).id);
+    assert_eq!(
+        second.produce(3).await.unwrap().append("dml_0").await.unwrap(),
+        crate::message::id(WalName::WoodPecker, 1).id
+    );
     assert!(!hanging.is_finished(), "a paused node answers nothing");
     old.set_power(Power::Running);
     assert_eq!(timed(hanging).await.unwrap(), Err(StreamingCode::ChannelFenced));

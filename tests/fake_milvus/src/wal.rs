@@ -1,12 +1,14 @@
 //! The WALs that the simulated nodes share, one per pchannel, as Milvus nodes share a message queue. A WAL is fenced by
 //! term: once a node has opened it under a term, appends under older terms fail. Appends are counted per epoch (term
 //! and node), so that checkers can verify the fencing independently.
+//!
+//! A pchannel's WALs of all kinds share one list of records, and a reader sees only those of its kind.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use roost_state_machine::pb::common::ImmutableMessage;
+use roost_state_machine::pb::common::{ImmutableMessage, WalName};
 use roost_state_machine::pb::messages::{Message, MessageType};
 use roost_state_machine::pb::sim;
 use roost_state_machine::pb::streaming::StreamingCode;
@@ -56,8 +58,8 @@ struct Shared {
     ticks: Ticks,
     unfinished: Mutex<UnfinishedBroadcasts>,
     violations: Mutex<Vec<String>>,
-    /// If false, appends under stale terms are accepted, as in Kafka and Pulsar.
-    fenced: bool,
+    /// The kind that the nodes' settings name.
+    default_kind: WalName,
 }
 
 /// The WAL of one pchannel.
@@ -75,6 +77,10 @@ pub struct Wal {
 
 #[derive(Debug, Default)]
 struct State {
+    /// Only Woodpecker refuses appends under stale terms.
+    kind: WalName,
+    /// No append under this term or an earlier one reaches the WAL: it was ended, or is of another kind now.
+    ended_term: i64,
     epochs: VecDeque<sim::Epoch>,
     epochs_evicted: u64,
     records: VecDeque<WalRecord>,
@@ -87,6 +93,7 @@ struct State {
 /// An appended message.
 #[derive(Clone, Debug)]
 pub struct WalRecord {
+    pub kind: WalName,
     pub offset: u64,
     pub time_tick: u64,
     pub message: Arc<ImmutableMessage>,
@@ -94,7 +101,8 @@ pub struct WalRecord {
 
 impl Wals {
     pub fn new(fenced: bool) -> Self {
-        let shared = Shared { fenced, ..Shared::default() };
+        let default_kind = if fenced { WalName::WoodPecker } else { WalName::Pulsar };
+        let shared = Shared { default_kind, ..Shared::default() };
         Wals { by_name: Mutex::default(), shared: Arc::new(shared) }
     }
 
@@ -111,7 +119,7 @@ impl Wals {
             return Err(WalError::new(StreamingCode::ResourceAcquired, "the simulation has too many pchannels"));
         }
         let shards = Mutex::default();
-        let state = Mutex::default();
+        let state = Mutex::new(State { kind: self.default_kind(), ..State::default() });
         let end_offset = watch::Sender::new(0);
         let checkpoint = Mutex::default();
         let shared = self.shared.clone();
@@ -129,7 +137,9 @@ impl Wals {
             self.record_violation(format!("{name}: term {term} was given to node {server_id}, node {other} has it"));
         }
         if let Some(last) = state.epochs.back().copied() {
-            if self.is_fenced() && (last.term > term || last.term == term && last.server_id != server_id) {
+            if state.kind == WalName::WoodPecker
+                && (last.term > term || last.term == term && last.server_id != server_id)
+            {
                 return Err(wal.fenced_error(&last, term));
             }
             if term - last.term > RESTORE_TERM_GAP {
@@ -166,8 +176,13 @@ impl Wals {
         self.shared.unfinished.lock().ids()
     }
 
+    pub fn default_kind(&self) -> WalName {
+        self.shared.default_kind
+    }
+
+    /// Whether every WAL refuses appends under stale terms.
     pub fn is_fenced(&self) -> bool {
-        self.shared.fenced
+        self.default_kind() == WalName::WoodPecker && self.by_name.lock().values().all(|wal| wal.is_fenced())
     }
 
     pub fn ticks(&self) -> &Ticks {
@@ -197,6 +212,28 @@ impl Wal {
 
     pub fn ticks(&self) -> &Ticks {
         &self.shared.ticks
+    }
+
+    pub fn kind(&self) -> WalName {
+        self.state.lock().kind
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.kind() == WalName::WoodPecker
+    }
+
+    /// Lets this term and later ones use another kind, whose messages begin after `time_tick`.
+    pub fn select_kind(&self, kind: WalName, term: i64, time_tick: u64) {
+        let mut shards = self.shards();
+        let mut state = self.state.lock();
+        if state.kind == kind || state.epochs.back().is_some_and(|last| last.term > term) {
+            return;
+        }
+        shards.switch_kind(state.kind, kind);
+        state.kind = kind;
+        state.ended_term = term - 1;
+        self.checkpoint().restart(time_tick);
+        self.end_offset.send_modify(|_| {});
     }
 
     pub fn last_epoch(&self) -> Option<sim::Epoch> {
@@ -238,8 +275,12 @@ impl Wal {
     /// Fails if the WAL is fenced against this writer.
     fn admit(&self, state: &mut State, term: i64, server_id: i64) -> Result<(), WalError> {
         let other = state.epochs.back().filter(|last| last.term != term || last.server_id != server_id);
-        if let Some(last) = other.filter(|_| self.shared.fenced) {
+        if let Some(last) = other.filter(|_| state.kind == WalName::WoodPecker) {
             return Err(self.fenced_error(last, term));
+        }
+        if term <= state.ended_term {
+            let cause = format!("{}: the WAL of term {term} has ended", self.name);
+            return Err(WalError::new(StreamingCode::ChannelFenced, cause));
         }
         self.begin_epoch(state, term, server_id);
         Ok(())
@@ -247,8 +288,12 @@ impl Wal {
 
     fn push(&self, state: &mut State, term: i64, time_tick: u64, message: Message) -> WalRecord {
         let offset = *self.end_offset.borrow();
-        let message = Arc::new(message::into_immutable(message, offset, time_tick, term));
-        let record = WalRecord { offset, time_tick, message };
+        let kind = state.kind;
+        if message::kind(&message.properties) == Some(MessageType::AlterWal) {
+            state.ended_term = term;
+        }
+        let message = Arc::new(message::into_immutable(message, message::id(kind, offset), time_tick, term));
+        let record = WalRecord { kind, offset, time_tick, message };
         if let Some(epoch) = state.epochs.back_mut() {
             epoch.accepted += 1;
         }
@@ -276,9 +321,13 @@ impl Wal {
 
     /// Returns at most `count` messages, starting at offset `from`. Evicted messages are skipped.
     pub fn records(&self, from: u64, count: usize) -> Vec<WalRecord> {
+        self.records_in(self.kind(), from, count)
+    }
+
+    pub fn records_in(&self, kind: WalName, from: u64, count: usize) -> Vec<WalRecord> {
         let state = self.state.lock();
         let start = state.records.partition_point(|record| record.offset < from);
-        state.records.range(start..).take(count).cloned().collect()
+        state.records.range(start..).filter(|record| record.kind == kind).take(count).cloned().collect()
     }
 
     /// Returns the latest broadcast in a vchannel.

@@ -1,9 +1,11 @@
 //! The state that all simulated nodes share: the WALs, the object store, field values and the coordinator client.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use roost_state_machine::pb::common::{ImmutableMessage, MsgBase, MsgType};
 use roost_state_machine::pb::rootcoord::AllocIdRequest;
 use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
@@ -13,6 +15,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::coordinator::CoordinatorClient;
+use super::etcd::EtcdSessionClient;
 use super::fields::FieldStore;
 use super::node::Node;
 use super::store::SimStore;
@@ -29,7 +32,11 @@ pub struct World {
     pub sync_period: Option<Duration>,
     /// Signals that a pchannel was assigned, that a node may have resumed, or that there are new time ticks.
     pub owners: watch::Sender<()>,
+    /// For each pchannel, the latest term that proxies have seen published for writing.
+    pub writable_terms: Mutex<BTreeMap<String, i64>>,
     nodes: OnceLock<Vec<Arc<Node>>>,
+    /// Set if the nodes keep their recovery checkpoints in the etcd API, so that their WALs can change.
+    etcd: OnceLock<Arc<EtcdSessionClient>>,
     /// The half-open range of allocated ids that are still unused.
     ids: tokio::sync::Mutex<(i64, i64)>,
 }
@@ -48,13 +55,24 @@ impl World {
         let ids = tokio::sync::Mutex::new((0, 0));
         let fields = FieldStore::default();
         let owners = watch::Sender::new(());
-        Arc::new(World { wals, store, fields, coordinator, sync_period, owners, nodes, ids })
+        let writable_terms = Mutex::default();
+        let etcd = OnceLock::new();
+        Arc::new(World { wals, store, fields, coordinator, sync_period, owners, writable_terms, nodes, etcd, ids })
     }
 
     /// Lets the nodes find each other. Call it once.
     pub fn set_nodes(&self, nodes: Vec<Arc<Node>>) {
         // A second call is ignored.
         let _ = self.nodes.set(nodes);
+    }
+
+    /// Call it once.
+    pub fn keep_recovery_keys(&self, etcd: Arc<EtcdSessionClient>) {
+        let _ = self.etcd.set(etcd);
+    }
+
+    pub fn etcd(&self) -> Option<&EtcdSessionClient> {
+        self.etcd.get().map(Arc::as_ref)
     }
 
     pub fn nodes(&self) -> &[Arc<Node>] {

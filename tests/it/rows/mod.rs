@@ -17,7 +17,7 @@
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
 //! - `replace_index`: an index is replaced under searches; `moments`: restores to an earlier moment;
 //! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for;
-//! - `ceilings`: the groups, memory and disk of a database.
+//! - `ceilings`: the groups, memory and disk of a database; `wal_change`: another kind of WAL.
 
 mod announced;
 mod backfill;
@@ -51,6 +51,7 @@ mod tasks;
 mod tls;
 mod undrop;
 mod upgrade;
+mod wal_change;
 mod way_back;
 
 use std::time::Duration;

@@ -31,7 +31,7 @@ impl TestEnv {
     }
 
     pub(super) async fn on_two_nodes_with(settings: Settings) -> Self {
-        let mut env = TestEnv::start_with(settings, SESSION_S).await;
+        let mut env = TestEnv::start_with_flags(settings, SESSION_S, None, &["--wals=woodpecker,kafka".into()]).await;
         env.insert(0..3000, 0).await;
         env.flush().await;
         env.create_index().await;

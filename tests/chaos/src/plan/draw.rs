@@ -25,6 +25,8 @@ const OPERATOR_ACTIONS: [Action; 8] = [Routine, FlushAll, Lead, Balance, Withdra
 const COLLEAGUE_ACTIONS: [Action; 4] = [FlushAll, Lead, Balance, Collect];
 const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Export];
 
+const WALS: [&str; 3] = ["woodpecker", "kafka", "pulsar"];
+
 /// Troubles meet on one worker only if a run keeps them to a few.
 const TROUBLED_WORKERS: [&[u8]; 6] =
     [&WORKERS, &STREAMING_NODES, &STREAMING_NODES, &QUERY_NODES, &DATA_NODES, &PROXIES];
@@ -107,10 +109,12 @@ impl Draw<'_> {
             return Setup { milvus: MILVUS_2.into(), settings, ..Setup::default() };
         }
         let is_older = self.chance(0.08);
+        let wals = if !is_older && self.chance(0.25) { self.some(&WALS) } else { Vec::new() };
         Setup {
             nodes: if self.chance(0.1) { 5 } else { 3 },
             milvus: if is_older || self.chance(0.3) { MILVUS_2 } else { MILVUS_3 }.into(),
             is_unfenced: self.chance(0.3),
+            wals: wals.into_iter().map(str::to_owned).collect(),
             is_older,
             maps_files: self.chance(0.2),
             row_bytes: self.number(64.0, 65_536.0) as u64,
@@ -165,7 +169,9 @@ impl Draw<'_> {
         } else if !self.limits.has_real_nodes {
             does.push(if cluster.milvus == MILVUS_3 { SwitchStorage } else { UpgradeMilvus });
         }
-        if self.chance(0.35) {
+        does.extend(cluster.wals.iter().flat_map(|_| [ChangeWal; 2]));
+        // A state from before a change to Woodpecker gives up the later writes.
+        if self.chance(0.35) && !cluster.wals.iter().any(|kind| kind == "woodpecker") {
             does.extend([Backup, Backup]);
             does.extend(if cluster.is_older { Some(&Restore) } else { HANDOVERS.choose(&mut self.rng) });
         }

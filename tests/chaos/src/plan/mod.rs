@@ -47,6 +47,9 @@ pub struct Setup {
     pub milvus: String,
     /// The WALs are Pulsar's, which accept appends of a former owner.
     pub is_unfenced: bool,
+    /// The kinds of WAL that the operator changes to.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub wals: Vec<String>,
     /// The nodes begin with the last release's apply version.
     pub is_older: bool,
     /// Loaded segments take no memory, but their loads reserve much.
@@ -61,6 +64,7 @@ impl Default for Setup {
             nodes: 3,
             milvus: MILVUS_3.into(),
             is_unfenced: false,
+            wals: Vec::new(),
             is_older: false,
             maps_files: false,
             row_bytes: 64,
@@ -143,6 +147,7 @@ pub enum Action {
     DenyWrites,
     Collect,
     SwitchStorage,
+    ChangeWal,
     UpgradeMilvus,
     Upgrade,
     Backup,

@@ -58,6 +58,7 @@ pub fn workers(setup: &Setup, nodes: &[Addresses], first_port: u16, store: &Path
     // Half of Milvus' period, because the timer restarts when a channel moves.
     args.push("--sync-period=300".to_owned());
     args.extend(setup.is_unfenced.then(|| "--unfenced".to_owned()));
+    args.extend((!setup.wals.is_empty()).then(|| "--wals=woodpecker,kafka,pulsar".to_owned()));
     args.extend(nodes.iter().map(|node| format!("--endpoint={}", node.internal)));
     args.extend(nodes.iter().map(|node| format!("--etcd-endpoint={}", node.client)));
     args.extend(["store", "store-root"].map(|option| format!("--{option}={}", store.display())));

@@ -28,6 +28,7 @@ mod rates;
 pub mod rows;
 mod search;
 mod server;
+mod writable;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +103,9 @@ impl Proxy {
             };
             let newest = self.world.nodes().iter().filter_map(find_pchannel).max_by_key(|pchannel| pchannel.info.term);
             match newest {
-                Some(pchannel) => return Ok(pchannel),
+                Some(pchannel) if writable::is_writable(&self.world, &pchannel.info).await => return Ok(pchannel),
+                Some(_) if start.elapsed() < RETRY_TIMEOUT => tokio::time::sleep(writable::POLL_INTERVAL).await,
+                Some(_) => return Err(Status::unavailable(format!("{vchannel} is not published for writing"))),
                 None if !std::mem::replace(&mut has_reported, true) => {
                     tokio::spawn(lost_channels::report(self.world.clone(), vchannel.to_owned()));
                 }

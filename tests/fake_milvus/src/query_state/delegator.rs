@@ -4,8 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use roost_state_machine::pb::common::WalName;
 use roost_state_machine::pb::data::SegmentLevel;
 use roost_state_machine::pb::messages::{InsertMessageHeader, MessageType};
 use roost_state_machine::pb::msg::MsgPosition;
@@ -15,12 +17,15 @@ use tokio::sync::watch;
 use super::segments::{RowSet, read_deletes, read_rows};
 use super::{MilvusError, code};
 use crate::message;
+use crate::node::Node;
 use crate::store::Row;
 use crate::wal::{Wal, WalRecord};
 use crate::world::World;
 
 /// The node id in a route whose worker is unreachable.
 const OFFLINE: i64 = -1;
+/// Milvus: queryNode.waitTsafeStallTimeout.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The shard leader of one virtual channel.
 pub struct Delegator {
@@ -30,8 +35,8 @@ pub struct Delegator {
     world: Arc<World>,
     wal: Arc<Wal>,
     state: Mutex<DelegatorState>,
-    /// The offset after the last consumed message.
-    visible: watch::Sender<u64>,
+    /// The kind of WAL that it reads, and the offset after the last consumed message.
+    visible: watch::Sender<(WalName, u64)>,
     closed: watch::Sender<bool>,
 }
 
@@ -76,7 +81,8 @@ pub(super) struct SegmentRoute {
 
 impl Delegator {
     /// Creates a delegator from a WatchDmChannels request, and starts consuming the WAL at the seek position.
-    pub fn watch(world: &Arc<World>, request: &WatchDmChannelsRequest) -> Result<Arc<Self>, MilvusError> {
+    pub fn watch(node: &Node, request: &WatchDmChannelsRequest) -> Result<Arc<Self>, MilvusError> {
+        let world = &node.world;
         let invalid = |reason: &str| MilvusError(code::INTERNAL, reason.to_owned());
         let info = request.infos.first().ok_or_else(|| invalid("no channel"))?;
         let vchannel = info.channel_name.clone();
@@ -119,10 +125,10 @@ impl Delegator {
             world: world.clone(),
             wal,
             state: Mutex::new(state),
-            visible: watch::Sender::new(start),
+            visible: watch::Sender::new((seek.wal_name(), start)),
             closed: watch::Sender::new(false),
         });
-        tokio::spawn(delegator.clone().consume(seek.timestamp));
+        tokio::spawn(delegator.clone().consume(seek.timestamp, node.server_id(), node.is_v3()));
         Ok(delegator)
     }
 
@@ -144,28 +150,51 @@ impl Delegator {
 
     /// Whether the WAL has messages that the delegator has not consumed yet.
     pub fn is_behind(&self) -> bool {
-        *self.visible.borrow() < *self.wal.end_offset().borrow()
+        let (kind, offset) = *self.visible.borrow();
+        kind != self.wal.kind() || offset < *self.wal.end_offset().borrow()
     }
 
-    async fn consume(self: Arc<Self>, after: u64) {
+    /// When the WAL changes its kind, Milvus 2.6 skips the rest of the old one. It never reaches the new one if that is
+    /// on another node.
+    async fn consume(self: Arc<Self>, mut after: u64, server_id: Option<i64>, is_v3: bool) {
         let mut end = self.wal.end_offset();
         let mut closed = self.closed.subscribe();
         loop {
-            end.mark_unchanged();
-            let records = self.wal.records(*self.visible.borrow(), usize::MAX);
-            if let Some(last) = records.last() {
+            let end_offset = *end.borrow_and_update();
+            let (kind, offset) = *self.visible.borrow();
+            let current = self.wal.kind();
+            if kind == current || is_v3 {
+                let records = self.wal.records_in(kind, offset, usize::MAX);
                 let mut state = self.state.lock();
                 for record in records.iter().filter(|record| record.time_tick > after) {
                     self.apply(&mut state, record);
                 }
                 drop(state);
-                self.visible.send_replace(last.offset + 1);
+                after = records.last().map_or(after, |last| last.time_tick.max(after));
+                self.visible.send_replace((kind, records.last().map_or(0, |last| last.offset + 1).max(end_offset)));
+            }
+            if kind != current {
+                if !is_v3 && self.wal.last_epoch().map(|epoch| epoch.server_id) != server_id {
+                    return;
+                }
+                self.visible.send_replace((current, 0));
+                continue;
             }
             tokio::select! {
                 _ = end.changed() => {}
                 _ = closed.wait_for(|closed| *closed) => return,
             }
         }
+    }
+
+    /// Waits until the delegator has consumed all that the WAL has now.
+    async fn catch_up(&self) -> Result<(), MilvusError> {
+        let kind = self.wal.kind();
+        let end = *self.wal.end_offset().borrow();
+        let mut visible = self.visible.subscribe();
+        let caught_up = visible.wait_for(|visible| visible.0 == kind && visible.1 >= end);
+        let stalled = |_| MilvusError(code::CHANNEL_NOT_AVAILABLE, format!("the tsafe of {} stalls", self.vchannel));
+        tokio::time::timeout(STALL_TIMEOUT, caught_up).await.map(drop).map_err(stalled)
     }
 
     fn apply(&self, state: &mut DelegatorState, record: &WalRecord) {
@@ -184,7 +213,7 @@ impl Delegator {
                     let growing = state.growing.entry(id).or_default();
                     growing.partition_id = partition.partition_id;
                     if record.time_tick > growing.saved_up_to {
-                        let position = || message::position(&self.vchannel, record.offset, record.time_tick);
+                        let position = || message::position(&self.vchannel, record);
                         growing.start.get_or_insert_with(position);
                         growing.rows.insert(message::rows(record));
                     }
@@ -219,8 +248,7 @@ impl Delegator {
 
     /// Catches up with the WAL, then returns all rows of these partitions. An empty list means all loaded partitions.
     pub async fn rows(&self, partitions: &[i64]) -> Result<Vec<Row>, MilvusError> {
-        let end = *self.wal.end_offset().borrow();
-        let _ = self.visible.subscribe().wait_for(|visible| *visible >= end).await;
+        self.catch_up().await?;
         let state = self.state.lock();
         if !self.is_serviceable(&state) {
             return Err(MilvusError(code::CHANNEL_NOT_AVAILABLE, format!("{} is not serviceable", self.vchannel)));

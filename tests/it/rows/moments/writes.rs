@@ -176,3 +176,20 @@ async fn a_wrong_upsert_is_undone() {
     assert_eq!(versions(&env, NAME).await, [("3".into(), 119)].into());
     env.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moments_before_and_after_a_change_of_the_wal_are_restored() {
+    let flags = ["--wals=woodpecker,kafka".to_owned()];
+    let mut env = TestEnv::start_with_flags(Vec::new(), 3, None, &flags).await;
+    env.create_index().await;
+    env.insert(0..100, 0).await;
+    let before = env.mark().await;
+    env.delete(0..10).await;
+    env.ctl("wal change kafka").await;
+    env.insert(100..110, 0).await;
+    let after = env.mark().await;
+    env.delete(50..105).await;
+    env.check_moment(&before, "before").await;
+    env.check_moment(&after, "after").await;
+    env.finish().await;
+}

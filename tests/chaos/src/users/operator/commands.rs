@@ -59,6 +59,7 @@ const USED: &[&str] = &[
     "node drain",
     "node freeze",
     "replica set",
+    "wal change",
 ];
 
 /// Command prefixes, each with the reason why nobody gives it.

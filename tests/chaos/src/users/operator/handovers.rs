@@ -90,7 +90,10 @@ impl<'u> Operator<'u> {
         let attempt = async || {
             let list = self.site.roostctl().run("channel list").await?;
             let waiting = items(&list["channels"]).iter().find(|channel| channel["state"] != "assigned");
-            until(waiting.is_none(), waiting)
+            until(waiting.is_none(), waiting)?;
+            // The replay may have met a change of the WAL.
+            let change = self.site.roostctl().run("wal status").await?["change"].take();
+            until(change.is_null() || !change["ended_ms"].is_null(), change)
         };
         self.insist("the WALs are replayed", Work::Join, attempt).await;
     }

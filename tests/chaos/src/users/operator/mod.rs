@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::session::{Outcome, call};
 use super::{LONG_TIMEOUT, User, goal};
-use crate::history::{Answer, Id, Request, Work};
+use crate::history::{Answer, Defect, Fact, Id, Request, Work};
 use crate::plan::{Action, Kind, MILVUS_3, STREAMING_NODES, Trouble, WORKERS};
 use crate::site::ctl::{COMMAND_TIMEOUT, items};
 use crate::site::faults::Process;
@@ -62,6 +62,7 @@ impl Operator<'_> {
             Action::DenyWrites => self.deny_writes().await,
             Action::Collect => self.collect_garbage().await,
             Action::SwitchStorage => return self.switch_storage().await,
+            Action::ChangeWal => self.change_wal().await,
             Action::UpgradeMilvus => return self.upgrade_worker().await,
             Action::Upgrade => return self.change_version(rand::random()).await,
             Action::Backup => self.back_up().await,
@@ -156,6 +157,19 @@ impl Operator<'_> {
             self.storage_v3.replace(Some(knobs.await?));
         }
         Ok(())
+    }
+
+    /// Any trouble of a streaming node may hold the change up. The tenants' goals show whether it holds them up.
+    async fn change_wal(&self) {
+        let Some(kind) = self.site.setup.wals.choose(&mut rand::rng()) else { return };
+        let attempt = async || {
+            self.site.roostctl().run(&format!("wal change {kind} --wait-timeout 40s")).await?;
+            Ok(self.site.roostctl().run("wal status").await?)
+        };
+        let status = self.insist("the WAL is changed", Work::Calm, attempt).await;
+        if items(&status["channels"]).iter().any(|channel| channel["kind"] != **kind) {
+            self.site.history.learn(Fact::Defect(Defect::IneffectiveCommand, format!("wal change {kind}: {status}")));
+        }
     }
 
     /// Upgrades the next worker, in the order of Milvus' manual.
