@@ -10,7 +10,7 @@ import logging
 import os
 import signal
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -20,7 +20,7 @@ import grpc
 import servers
 from backup_tool import BackupTool
 from changes import time_changes
-from deployment import Deployment, Milvus, Node, forwards
+from deployment import Deployment, Milvus, Node, alter_wal, forwards
 from outage import Outage
 from processes import eventually
 from rows import Collection
@@ -114,6 +114,21 @@ class Bench:
                 os.kill(process, signal.SIGSTOP if hangs else signal.SIGKILL)
 
             return Outage(collection, ROWS).measure(fail)
+
+    def change_wal(self, entry: str, roost: list[str] | None, target: str) -> dict[str, object]:
+        """`roost` has the address of Roost's management routes, and its secret."""
+        if broker := servers.broker(target, self._deployment.home / target):
+            self._deployment.serve(broker)
+        address, secret = roost or (f"127.0.0.1:{self._mixcoords[0].monitoring_port}", "")
+        with connect(entry) as channel, ThreadPoolExecutor(1) as caller:
+            collection = Collection(channel, "outage")
+            collection.live(ROWS, shards=2)
+            answers: list[Future[tuple[int, str]]] = []
+            outage = Outage(collection, ROWS).measure(
+                lambda: answers.append(caller.submit(alter_wal, address, target, secret)), lambda: answers[0].done()
+            )
+            assert answers[0].result() == (200, "OK"), answers[0].result()
+            return outage
 
     def check(self) -> None:
         """Fails if a node has exited, which would leave its cores and its work to the others."""

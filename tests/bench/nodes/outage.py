@@ -60,7 +60,8 @@ class Outage:
         self._acknowledged = set(range(rows))
         self._short_counts = 0
 
-    def measure(self, fail: Callable[[], None]) -> dict[str, object]:
+    def measure(self, fail: Callable[[], None], has_ended: Callable[[], bool] = lambda: True) -> dict[str, object]:
+        """`has_ended` tells whether the cause of the pauses is over."""
         self._collection.call_seconds = CALL_SECONDS
         callers = {"writes": Caller(self._insert), "counts": Caller(self._count)}
 
@@ -73,7 +74,7 @@ class Outage:
         fail()
         fault = time.monotonic()
         time.sleep(WATCHED_SECONDS)
-        while not (over := are_served()) and time.monotonic() < fault + GIVEN_UP_SECONDS:
+        while not (over := has_ended() and are_served()) and time.monotonic() < fault + GIVEN_UP_SECONDS:
             time.sleep(0.1)
         pauses = {name: caller.end(fault) for name, caller in callers.items()}
         return pauses | {"short_counts": self._short_counts, "rows": self._check_rows() if over else None}

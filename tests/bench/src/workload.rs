@@ -31,6 +31,7 @@ mod tenants;
 mod timestamps;
 mod tls;
 mod values;
+mod wal_change;
 mod watch;
 mod writes;
 
@@ -102,6 +103,8 @@ pub enum Workload {
     Pauses,
     /// The same on Kafka. Needs --milvus.
     PausesKafka,
+    /// Pauses while the WAL changes from Kafka to Woodpecker, and the other way. Needs --milvus.
+    WalChange,
     /// Rates, idle nodes and starts with many collections; permission checks. Roost only.
     Catalogue,
     /// CPU time with many idle watchers and leases.
@@ -123,7 +126,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 37] = [
+    pub const ALL: [Workload; 38] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
@@ -153,6 +156,7 @@ impl Workload {
         Workload::Upserts,
         Workload::Pauses,
         Workload::PausesKafka,
+        Workload::WalChange,
         Workload::Catalogue,
         Workload::Streaming,
         Workload::DataPlane,
@@ -195,6 +199,7 @@ impl Workload {
                 | Workload::Upserts
                 | Workload::Pauses
                 | Workload::PausesKafka
+                | Workload::WalChange
         )
     }
 
@@ -242,6 +247,7 @@ impl Workload {
             Workload::Upserts => tenants::UPSERTS.run(env, side).await,
             Workload::Pauses => pauses::run(env, side, Wal::Woodpecker).await,
             Workload::PausesKafka => pauses::run(env, side, Wal::Kafka).await,
+            Workload::WalChange => wal_change::run(env, side).await,
             Workload::Catalogue if side == Side::Roost => catalog::run(env).await,
             Workload::Catalogue => Ok(Vec::new()),
             Workload::Idle => idle::run(env, side).await,

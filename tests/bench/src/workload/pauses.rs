@@ -10,7 +10,7 @@ use crate::deployment::{Deployment, Topology};
 use crate::env::BenchEnv;
 use crate::report::{Goal, Metric, Sample};
 
-const ROLES: &[&str] = &["streamingnode", "streamingnode", "querynode", "querynode", "datanode", "proxy"];
+pub(super) const ROLES: &[&str] = &["streamingnode", "streamingnode", "querynode", "querynode", "datanode", "proxy"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Wal {
@@ -34,7 +34,7 @@ struct Fault {
 
 /// The result of `tests/bench/nodes/outage.py`. Pauses are in seconds.
 #[derive(Deserialize)]
-struct Outage {
+pub(super) struct Outage {
     writes: f64,
     counts: f64,
     /// Number of count queries that returned fewer rows than had been acknowledged before the query.
@@ -60,6 +60,27 @@ pub async fn run(env: &BenchEnv, side: Side, wal: Wal) -> Result<Vec<Sample>> {
     Ok(samples)
 }
 
+impl Outage {
+    pub(super) fn samples(&self, side: Side, name: &str, write_goal: Goal, count_goal: Goal) -> Result<Vec<Sample>> {
+        // An unfinished outage gives only a lower bound. That is conservative for Milvus, but would flatter Roost.
+        ensure!(self.rows.is_some() || side == Side::Etcd, "the outage does not end");
+        let note = if self.rows.is_some() { "" } else { "or more: the outage did not end" };
+        let metric =
+            |label: &str, unit, goal| Metric { workload: format!("{name}: {label}").leak(), clients: 1, unit, goal };
+        let RowErrors { duplicate, lost } = self.rows.unwrap_or_default();
+        let errors = Sample::new(
+            metric("wrong results", "errors", Goal::AlwaysZero),
+            (duplicate + lost + self.short_counts).into(),
+        );
+        let kinds = format!("{duplicate} duplicate rows, {lost} lost rows, {} short counts", self.short_counts);
+        Ok(vec![
+            Sample::new(metric("pause of writes", "s", write_goal), self.writes).with_note(note),
+            Sample::new(metric("pause of counts", "s", count_goal), self.counts).with_note(note),
+            errors.with_note(if self.rows.is_some() { &kinds } else { "the rows could not be read" }),
+        ])
+    }
+}
+
 impl Fault {
     async fn measure(self, env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
         eprintln!("    {}", self.name());
@@ -77,28 +98,9 @@ impl Fault {
     }
 
     fn samples(self, side: Side, outage: &Outage) -> Result<Vec<Sample>> {
-        // An unfinished outage gives only a lower bound. That is conservative for Milvus, but would flatter Roost.
-        ensure!(outage.rows.is_some() || side == Side::Etcd, "the outage does not end");
-        let note = if outage.rows.is_some() { "" } else { "or more: the outage did not end" };
-        let metric = |label: &str, unit, goal| Metric {
-            workload: format!("{}: {label}", self.name()).leak(),
-            clients: 1,
-            unit,
-            goal,
-        };
         // Inserts do not go through a query node, so their ratio is noise.
         let write_goal = if self.victim == Victim::QueryNode { Goal::None } else { self.goal() };
-        let RowErrors { duplicate, lost } = outage.rows.unwrap_or_default();
-        let errors = Sample::new(
-            metric("wrong results", "errors", Goal::AlwaysZero),
-            (duplicate + lost + outage.short_counts).into(),
-        );
-        let kinds = format!("{duplicate} duplicate rows, {lost} lost rows, {} short counts", outage.short_counts);
-        Ok(vec![
-            Sample::new(metric("pause of writes", "s", write_goal), outage.writes).with_note(note),
-            Sample::new(metric("pause of counts", "s", self.goal()), outage.counts).with_note(note),
-            errors.with_note(if outage.rows.is_some() { &kinds } else { "the rows could not be read" }),
-        ])
+        outage.samples(side, &self.name(), write_goal, self.goal())
     }
 
     /// Woodpecker fences a WAL, so the next owner need not wait for the previous owner's session to expire.
