@@ -16,6 +16,7 @@ use roost_state_machine::pb::query::{
 };
 use roost_state_machine::pb::{internal, store};
 use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker::exact_version;
 use roost_state_machine::state::data::segment::collection_of;
 use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
 use roost_state_machine::state::streaming::wal_change;
@@ -26,10 +27,12 @@ use super::channel::POLL_INTERVAL;
 use super::{ChangeContext, Error};
 use crate::limits;
 
-/// How long writes wait for a delegator that lags.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a delegator may take to reach the new WAL. Before Milvus 3.0.5, only one on the WAL's node does.
-const LOCAL_RESUME_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long writes wait for a delegator that lags. Searches can fail while a stopped one is replaced.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a delegator may take to reach the new WAL.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(20);
+/// Before this release of Milvus, only a delegator on the WAL's node reaches it. The others get less time.
+const REMOTE_RESUME_SINCE: [u32; 3] = [3, 0, 5];
 const REMOTE_RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time without a strong read, operators are told.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,6 +46,7 @@ pub(super) struct Delegator {
     node: i64,
     collection_id: i64,
     vchannel: String,
+    resumes_remotely: bool,
     client: QueryNodeClient<NodeChannel>,
 }
 
@@ -133,6 +137,7 @@ impl ChangeContext<'_> {
             node,
             collection_id: info.collection,
             vchannel: info.channel,
+            resumes_remotely: exact_version(&reader.version).is_some_and(|version| version >= REMOTE_RESUME_SINCE),
             client: client.clone(),
         };
         Ok(watched.map(delegator).collect())
@@ -149,12 +154,9 @@ impl ChangeContext<'_> {
     /// Returns when each delegator has read the WAL up to `ts`, or is stopped.
     pub(super) async fn drain_delegators(&self, pchannel: &str, ts: u64) -> Result<(), Error> {
         let drain = |delegator: Delegator| async move {
-            // An error at once is that of a delegator which serves no searches, so there is no second attempt.
-            match timeout(DRAIN_TIMEOUT, delegator.read(ts)).await {
-                Ok(Ok(())) => Ok(()),
-                Ok(Err(reason)) => delegator.stop(&reason).await,
-                Err(_) => delegator.stop("it lags").await,
-            }
+            // A sound one fails a read too if it has needed 3 s to follow the channel to its new term.
+            let Err(reason) = delegator.read_within(ts, DRAIN_TIMEOUT).await else { return Ok(()) };
+            delegator.stop(&reason).await
         };
         for_each(self.final_delegators(pchannel).await?, drain).await
     }
@@ -169,7 +171,8 @@ impl ChangeContext<'_> {
         let ts = self.timestamp().await?;
         let owner = row.node.as_ref().map_or(0, |node| node.server_id);
         let resume = |delegator: Delegator| async move {
-            let limit = if delegator.node == owner { LOCAL_RESUME_TIMEOUT } else { REMOTE_RESUME_TIMEOUT };
+            let can_resume = delegator.node == owner || delegator.resumes_remotely;
+            let limit = if can_resume { RESUME_TIMEOUT } else { REMOTE_RESUME_TIMEOUT };
             let Err(reason) = delegator.read_within(ts, limit).await else { return Ok(()) };
             self.check_term(row)?;
             delegator.stop(&reason).await
