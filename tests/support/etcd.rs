@@ -63,11 +63,20 @@ impl RealEtcd {
         self.kill();
         let shm = Path::new("/dev/shm");
         let parent = if shm.is_dir() { shm.to_owned() } else { std::env::temp_dir() };
-        let home = tempfile::Builder::new().prefix("roost-it-etcd-").tempdir_in(parent).unwrap();
+        self.home = Some(tempfile::Builder::new().prefix("roost-it-etcd-").tempdir_in(parent).unwrap());
+        self.restart().await;
+    }
+
+    /// Starts the etcd again with its keys and leases.
+    pub async fn restart(&mut self) {
+        self.kill();
+        let home = self.home.as_ref().unwrap();
         let client = format!("http://{}", self.ports.addrs(1).client);
         let peer = format!("http://{}", self.ports.addrs(1).peer);
         let mut command = Command::new("etcd");
         command.args(["--name", "real", "--log-level", "error", "--logger", "zap", "--data-dir"]).arg(home.path());
+        // At the default cost, a login takes seconds on a busy machine.
+        command.arg("--bcrypt-cost=4");
         let mut listen = client.clone();
         if let Some(dir) = &self.certificates {
             listen = format!("{client},https://{}", self.secure_endpoint());
@@ -81,7 +90,7 @@ impl RealEtcd {
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         let child =
             command.spawn().unwrap_or_else(|error| panic!("`etcd` cannot be started ({error}): {INSTALL_HINT}"));
-        (self.child, self.home) = (Some(child), Some(home));
+        self.child = Some(child);
         self.client().wait_ready().await;
     }
 
@@ -92,7 +101,7 @@ impl RealEtcd {
         has_exited.then(|| fs::read_to_string(log).unwrap_or_default())
     }
 
-    fn kill(&mut self) {
+    pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // The process may have exited already.
             let _ = child.kill();
@@ -136,6 +145,17 @@ impl EtcdClient {
     /// Returns clients that connect on first use.
     pub fn new(address: &str) -> Self {
         Self::with_transport(BoxCloneSyncService::new(channel(address).map_err(io::Error::other)))
+    }
+
+    /// Returns clients that send this token of the Auth service with each call.
+    pub fn with_token(address: &str, token: http::HeaderValue) -> Self {
+        let add_token = move |mut request: http::Request<Body>| {
+            request.headers_mut().insert("token", token.clone());
+            request
+        };
+        Self::with_transport(BoxCloneSyncService::new(
+            channel(address).map_request(add_token).map_err(io::Error::other),
+        ))
     }
 
     /// Returns clients that use the JSON gateway.

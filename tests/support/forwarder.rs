@@ -47,7 +47,7 @@ impl Forwarder {
     }
 }
 
-fn bind_reusable(address: SocketAddr) -> io::Result<TcpSocket> {
+pub(crate) fn bind_reusable(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseport(true)?;
     socket.bind(address)?;

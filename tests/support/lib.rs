@@ -14,6 +14,7 @@ pub mod forwarder;
 pub mod hostile;
 pub mod intervals;
 pub mod node;
+pub mod old_milvus;
 pub mod ports;
 pub mod program;
 pub mod sim;
