@@ -122,7 +122,7 @@ async fn an_import_fences_the_old_etcd_until_it_is_abandoned() {
 }
 
 /// Writes a CA certificate, and a server and a client certificate signed by that CA.
-fn write_certificates(dir: &Path) {
+pub(super) fn write_certificates(dir: &Path) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();

@@ -3,6 +3,7 @@
 mod backups;
 mod export;
 mod import;
+mod live;
 mod preflight;
 mod restart;
 mod valve;

@@ -17,7 +17,8 @@
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
 //! - `replace_index`: an index is replaced under searches; `moments`: restores to an earlier moment;
 //! - `files`: object store consistency checks; `scripts`: work that roostctl starts and waits for;
-//! - `ceilings`: the groups, memory and disk of a database; `wal_change`: another kind of WAL.
+//! - `ceilings`: the groups, memory and disk of a database; `wal_change`: another kind of WAL;
+//! - `live_move`: nodes that outlast a change of coordinator.
 
 mod announced;
 mod backfill;
@@ -33,6 +34,7 @@ mod imports;
 mod isolation;
 mod leader;
 mod life;
+mod live_move;
 mod loaded;
 mod manual;
 mod moments;
