@@ -23,7 +23,7 @@ const MILVUS_3_ACTIONS: [Action; 6] = [TwoPhaseImport, DropField, AddFunction, A
 const OPERATOR_ACTIONS: [Action; 8] = [Routine, FlushAll, Lead, Balance, Withdraw, DenyWrites, Collect, Backup];
 /// A second operator leaves nothing behind that the first one's restore could bring back.
 const COLLEAGUE_ACTIONS: [Action; 4] = [FlushAll, Lead, Balance, Collect];
-const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Export];
+const HANDOVERS: [Action; 7] = [Restore, Restore, Restore, Recover, Drill, Export, Move];
 
 const WALS: [&str; 3] = ["woodpecker", "kafka", "pulsar"];
 
@@ -79,8 +79,9 @@ impl Plan {
         // A run costs as much as it lasts, so each doubling of the length is half as likely.
         let seconds = (SHORTEST_RUN_S * 2.0 / rng.random_range(1e-4..2.0_f64)).min(limits.seconds).round();
         let mut draw = Draw { rng, limits, seconds, workers: &WORKERS };
-        let cluster = draw.setup();
+        let mut cluster = draw.setup();
         let users = draw.users(&cluster);
+        cluster.has_node_keys = users.iter().any(|user| user.does.contains(&Move));
         let troubles = draw.troubles(&cluster);
         Plan { seconds, cluster, users, troubles }
     }
@@ -117,6 +118,7 @@ impl Draw<'_> {
             wals: wals.into_iter().map(str::to_owned).collect(),
             is_older,
             maps_files: self.chance(0.2),
+            has_node_keys: false,
             row_bytes: self.number(64.0, 65_536.0) as u64,
             settings,
         }
@@ -174,6 +176,8 @@ impl Draw<'_> {
         if self.chance(0.35) && !cluster.wals.iter().any(|kind| kind == "woodpecker") {
             does.extend([Backup, Backup]);
             does.extend(if cluster.is_older { Some(&Restore) } else { HANDOVERS.choose(&mut self.rng) });
+            // Real nodes need more of a coordinator than the simulated mixcoord does.
+            does.retain(|action| *action != Move || !self.limits.has_real_nodes);
         }
         UserPlan { does, ..self.user(Role::Operator, 1.5, 6.0) }
     }

@@ -54,6 +54,8 @@ pub struct Setup {
     pub is_older: bool,
     /// Loaded segments take no memory, but their loads reserve much.
     pub maps_files: bool,
+    /// The users' keys lie among those of the streaming nodes, so an import or a move takes them along.
+    pub has_node_keys: bool,
     pub row_bytes: u64,
     pub settings: BTreeMap<String, String>,
 }
@@ -67,6 +69,7 @@ impl Default for Setup {
             wals: Vec::new(),
             is_older: false,
             maps_files: false,
+            has_node_keys: false,
             row_bytes: 64,
             settings: BTreeMap::new(),
         }
@@ -155,6 +158,7 @@ pub enum Action {
     Recover,
     Drill,
     Export,
+    Move,
 }
 
 impl Plan {

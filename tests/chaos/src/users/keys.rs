@@ -18,16 +18,20 @@ use crate::history::{Access, Answer, Fact, Id, KeyEvent, Object, Request, Sequen
 use crate::site::login::Login;
 use crate::support::config::SECRET;
 
-const PREFIX: &str = "key/";
-const PREFIX_END: &str = "key0";
+const NODE_KEYS: &str = "by-dev/meta/streamingnode-meta/wal/users/";
 /// The share of values that are padded, so that the Raft log is purged and RocksDB flushes within a run.
 const LARGE_SHARE: f64 = 0.03;
 const LARGE_BYTES: usize = 60 << 10;
 
 without_status!(AuthenticateResponse, RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse);
 
-fn name(key: Id) -> Vec<u8> {
-    format!("{PREFIX}{key}").into()
+/// Returns the name of a key or a prefix in this run.
+pub fn path(user: &User, name: &str) -> String {
+    format!("{}{name}", if user.site.setup.has_node_keys { NODE_KEYS } else { "" })
+}
+
+fn all_keys(user: &User) -> (Vec<u8>, Vec<u8>) {
+    (path(user, "key/").into(), path(user, "key0").into())
 }
 
 fn encode(value: u64) -> Vec<u8> {
@@ -36,7 +40,7 @@ fn encode(value: u64) -> Vec<u8> {
 }
 
 fn number(bytes: &[u8]) -> Option<u64> {
-    std::str::from_utf8(bytes).ok()?.trim_start_matches(PREFIX).trim_end().parse().ok()
+    std::str::from_utf8(bytes).ok()?.rsplit('/').next()?.trim_end().parse().ok()
 }
 
 fn value_of(row: Option<&KeyValue>) -> Value {
@@ -82,8 +86,8 @@ pub async fn write_and_read(user: &User) {
 async fn use_key(user: &User, session: &Session, key: Id, access: Access) -> Outcome<(Value, i64)> {
     let order = user.history.call(Request::Allocate(Sequence::Revisions));
     let request = Request::Access(Object::Key(key), access);
-    let (found, revision) =
-        user.record(request, send(session, name(key), access), |reply| Answer::Found(reply.0)).await?;
+    let name = path(user, &format!("key/{key}")).into();
+    let (found, revision) = user.record(request, send(session, name, access), |reply| Answer::Found(reply.0)).await?;
     let value = match access {
         Access::Write(value) => value,
         Access::Swap { expected, new } if expected == found => Some(new),
@@ -138,8 +142,9 @@ fn swap(key: Vec<u8>, expected: Value, new: u64) -> TxnRequest {
     }
 }
 
-pub async fn read_all(session: &Session) -> Outcome<Vec<(Id, u64)>> {
-    let reply = call!(session, KvClient::range, RangeRequest { key: PREFIX.into(), range_end: PREFIX_END.into() })?;
+pub async fn read_all(user: &User, session: &Session) -> Outcome<Vec<(Id, u64)>> {
+    let (key, range_end) = all_keys(user);
+    let reply = call!(session, KvClient::range, RangeRequest { key, range_end })?;
     Ok(reply.kvs.iter().filter_map(|row| number(&row.key).zip(number(&row.value))).collect())
 }
 
@@ -171,7 +176,7 @@ impl Watcher {
     async fn follow(&mut self, user: &User, session: &Session, revision: i64) -> Outcome<()> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => self.open(session).await?,
+            None => self.open(user, session).await?,
         };
         while self.position < revision {
             let message = timeout(SHORT_TIMEOUT, stream.message()).await;
@@ -193,14 +198,10 @@ impl Watcher {
         Ok(())
     }
 
-    async fn open(&self, session: &Session) -> Outcome<Streaming<WatchResponse>> {
+    async fn open(&self, user: &User, session: &Session) -> Outcome<Streaming<WatchResponse>> {
         let start_revision = self.position + 1;
-        let create = WatchCreateRequest {
-            key: PREFIX.into(),
-            range_end: PREFIX_END.into(),
-            start_revision,
-            ..Default::default()
-        };
+        let (key, range_end) = all_keys(user);
+        let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         session.move_on();
         call!(session, WatchClient::watch, tokio_stream::once(request).chain(tokio_stream::pending()))

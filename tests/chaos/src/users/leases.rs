@@ -9,7 +9,7 @@ use roost_state_machine::pb::etcd::api::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::keys::log_in;
+use super::keys::{log_in, path};
 use super::session::{Outcome, Session, call, until, without_status};
 use super::{SHORT_TIMEOUT, User, goal};
 use crate::history::{Fact, Work};
@@ -22,7 +22,7 @@ without_status!(LeaseGrantResponse);
 pub async fn run(user: &User) {
     let session = log_in(user).await;
     while user.pause().await {
-        let key = format!("lease/{}", user.history.next_id());
+        let key = path(user, &format!("lease/{}", user.history.next_id()));
         // The server cannot have begun to count any earlier.
         let mut renewed = Instant::now();
         let Ok(id) = grant(&session, &key).await else { continue };

@@ -28,9 +28,9 @@ const EXPORT_ATTEMPTS: u32 = 4;
 const EXPORT_DELAY: Duration = Duration::from_secs(8);
 
 /// A cluster of one node with its own store, which no trouble hits.
-struct OtherCluster {
-    node: Node,
-    addresses: Addresses,
+pub struct OtherCluster {
+    pub node: Node,
+    pub addresses: Addresses,
     _ports: Ports,
 }
 
@@ -50,11 +50,11 @@ impl<'u> Operator<'u> {
         Ok(kept.choose(&mut rand::rng()).map(|(name, id)| (name.clone(), *id)))
     }
 
-    fn begin_handover(&self) -> Open {
+    pub fn begin_handover(&self) -> Open {
         self.site.history.trouble(Trouble::of(Kind::Handover, &self.site.numbers()))
     }
 
-    async fn stop_nodes(&self) -> Result<Impairment<'u>> {
+    pub async fn stop_nodes(&self) -> Result<Impairment<'u>> {
         let numbers = self.site.numbers();
         self.site
             .impair(move |faults| {
@@ -65,7 +65,7 @@ impl<'u> Operator<'u> {
             .await
     }
 
-    async fn stop_workers(&self, is_graceful: bool) -> Result<Impairment<'u>> {
+    pub async fn stop_workers(&self, is_graceful: bool) -> Result<Impairment<'u>> {
         self.site
             .impair(move |faults| {
                 for number in WORKERS {
@@ -77,15 +77,15 @@ impl<'u> Operator<'u> {
     }
 
     /// Restarts Milvus' processes, and tells the users.
-    async fn announce(&self, backup: Id, has_keys: bool) -> Result<()> {
+    pub async fn announce(&self, backup: Id, is_restore: bool) -> Result<()> {
         let _workers = self.stop_workers(false).await?;
-        self.site.history.learn(Fact::Restored { backup, has_keys });
+        self.site.history.learn(Fact::Restored { backup, has_keys: is_restore || self.site.setup.has_node_keys });
         // Only a cluster that no user has changed takes an import.
-        self.site.is_closed.send_replace(!has_keys);
+        self.site.is_closed.send_replace(!is_restore);
         Ok(())
     }
 
-    async fn wait_until_serving(&self) {
+    pub async fn wait_until_serving(&self) {
         self.site.wait_until_level(&self.site.numbers()).await;
         let attempt = async || {
             let list = self.site.roostctl().run("channel list").await?;
@@ -160,7 +160,11 @@ impl<'u> Operator<'u> {
         self.offline(&config, &format!("backup restore {name}")).await?;
         other.node.start()?;
         let session = Session::new(&[&other.addresses.client], &[], log_in(self.user).await.login, SHORT_TIMEOUT);
-        let keys = self.site.history.insist(join_goal("a rehearsal answers"), async || read_all(&session).await).await;
+        let keys = self
+            .site
+            .history
+            .insist(join_goal("a rehearsal answers"), async || read_all(self.user, &session).await)
+            .await;
         self.site.history.learn(Fact::Rehearsed { backup, keys });
         self.user.pause().await;
         if let Some(exit) = other.node.reap()? {
@@ -169,13 +173,19 @@ impl<'u> Operator<'u> {
         Ok(())
     }
 
-    /// Exports the cluster to Milvus, whose etcd is another Roost. Then an empty cluster imports that, or it is undone.
-    pub async fn export(&self) -> Result<()> {
-        let _disks = self.site.disks.lock().await;
+    /// Starts another Roost as the etcd of a Milvus.
+    pub fn start_etcd(&self) -> Result<OtherCluster> {
         let mut etcd = self.other_cluster()?;
         let open = [("ROOST_ETCD_ROOT_PATH", "unused"), ("ROOST_SECURITY_AUTHORIZATION_ENABLED", "false")];
         etcd.node.variables.extend(open.map(|(name, value)| (name.to_owned(), value.to_owned())));
         etcd.node.start()?;
+        Ok(etcd)
+    }
+
+    /// Exports the cluster to Milvus. Then an empty cluster imports that, or it is undone.
+    pub async fn export(&self) -> Result<()> {
+        let _disks = self.site.disks.lock().await;
+        let etcd = self.start_etcd()?;
         let _open = self.begin_handover();
         let workers = self.stop_workers(true).await?;
         let moment = self.site.history.call(Request::Backup);
@@ -184,7 +194,10 @@ impl<'u> Operator<'u> {
             let nodes = self.stop_nodes().await?;
             moment.answer(Answer::Unflushed);
             self.site.numbers().into_iter().try_for_each(|number| self.site.node(number).wipe())?;
-            self.import(nodes, &etcd.addresses, backup).await?;
+            self.backups.take();
+            self.announce(backup, false).await?;
+            drop(nodes);
+            self.import(&etcd.addresses).await;
         } else {
             self.command(Work::Join, "export undo").await;
         }
@@ -193,7 +206,7 @@ impl<'u> Operator<'u> {
         Ok(())
     }
 
-    async fn try_export(&self, etcd: &Addresses) -> bool {
+    pub async fn try_export(&self, etcd: &Addresses) -> bool {
         for _ in 0..EXPORT_ATTEMPTS {
             sleep(EXPORT_DELAY).await;
             if self.site.roostctl().run(&format!("export milvus --etcd {}", etcd.client)).await.is_ok() {
@@ -203,14 +216,10 @@ impl<'u> Operator<'u> {
         false
     }
 
-    async fn import(&self, nodes: Impairment<'_>, etcd: &Addresses, backup: Id) -> Result<()> {
-        self.backups.take();
-        self.announce(backup, false).await?;
-        drop(nodes);
+    pub async fn import(&self, etcd: &Addresses) {
         let line = format!("import milvus --etcd {}", etcd.client);
         let import = async || self.site.roostctl().run(&line).await;
         self.site.history.insist(goal("the export is imported", Work::Join, SHORT_TIMEOUT), import).await;
         self.site.is_closed.send_replace(false);
-        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod commands;
 mod handovers;
+mod live_move;
 mod routines;
 
 use std::cell::RefCell;
@@ -70,6 +71,7 @@ impl Operator<'_> {
             Action::Recover => return self.recover().await,
             Action::Drill => return self.rehearse().await,
             Action::Export => return self.export().await,
+            Action::Move => return self.move_live().await,
             _ => anyhow::bail!("only tenants do that"),
         }
         Ok(())
