@@ -15,6 +15,8 @@ pub enum Size {
 #[derive(Clone, Debug)]
 pub struct BenchEnv {
     pub size: Size,
+    /// The larger size of the workload live-move, if it is not the usual one.
+    pub moved_segments: Option<usize>,
     pub data_dir: PathBuf,
     pub etcd: Etcd,
     pub roostd: PathBuf,

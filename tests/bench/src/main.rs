@@ -54,6 +54,9 @@ struct Options {
     /// Number of rounds of each workload [default: 3, or 1 with --quick].
     #[arg(long)]
     rounds: Option<usize>,
+    /// The larger number of segments of live-move [default: 1000000, or 100000 with --quick].
+    #[arg(long, value_name = "N")]
+    moved_segments: Option<usize>,
     /// Also write the results to this file, as a list.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -124,6 +127,7 @@ async fn main() -> Result<()> {
     let options = Options::parse();
     let env = BenchEnv {
         size: if options.quick { Size::Quick } else { Size::Full },
+        moved_segments: options.moved_segments,
         data_dir: std::path::absolute(&options.data)?,
         etcd: Etcd::find(options.etcd.as_deref())?,
         roostd: options.roostd.clone(),

@@ -13,6 +13,7 @@ mod full_log;
 mod growth;
 mod idle;
 mod lifecycle;
+mod live_move;
 mod machine;
 mod migration;
 mod mixed_ddl;
@@ -119,6 +120,8 @@ pub enum Workload {
     QueryCoord,
     /// The import of a Milvus with a million segments: time, memory, growth. Roost only.
     Migration,
+    /// The pause at the cut of a live move with a million segments, compared with a thousand. Roost only.
+    LiveMove,
     /// Restores to a moment and replacements of an index: growth, and a comparison with milvus-backup. Roost only.
     Restores,
     /// Puts with TLS from the clients and between the nodes, compared with plain puts. Roost only.
@@ -126,7 +129,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 38] = [
+    pub const ALL: [Workload; 39] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
@@ -163,6 +166,7 @@ impl Workload {
         Workload::DataCoord,
         Workload::QueryCoord,
         Workload::Migration,
+        Workload::LiveMove,
         Workload::Restores,
         Workload::Tls,
     ];
@@ -174,6 +178,7 @@ impl Workload {
             Workload::Catalogue
                 | Workload::CheckPerf
                 | Workload::RootCoord
+                | Workload::LiveMove
                 | Workload::Restores
                 | Workload::Idle
                 | Workload::Steady
@@ -258,6 +263,8 @@ impl Workload {
             Workload::DataCoord if side == Side::Roost => data_coord::run(env).await,
             Workload::QueryCoord if side == Side::Roost => query_coord::run(env).await,
             Workload::Migration if side == Side::Roost => migration::run(env).await,
+            Workload::LiveMove if side == Side::Roost => live_move::run(env).await,
+            Workload::LiveMove => Ok(Vec::new()),
             Workload::Restores if side == Side::Roost => restores::run(env).await,
             Workload::Restores => Ok(Vec::new()),
             Workload::Tls if side == Side::Roost => tls::run(env).await,

@@ -17,7 +17,7 @@ use crate::connect::connect;
 use crate::env::BenchEnv;
 use crate::ports;
 use crate::process::Server;
-use crate::workload::data_coord::{SEGMENTS_EACH, fixture};
+use crate::workload::data_coord::fixture;
 
 /// A sorted segment has one binlog per column group.
 const SAVES: i64 = 1;
@@ -28,27 +28,31 @@ const QUOTA_BYTES: u64 = 8 << 30;
 
 pub struct Source {
     pub endpoint: String,
-    pub snapshot: String,
     pub segments: usize,
     pub keys: usize,
     _server: Server,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Source {
-    pub async fn start(env: &BenchEnv, collections: usize) -> Result<Self> {
+    pub async fn start(env: &BenchEnv, collections: usize, segments_each: usize) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&env.data_dir)?;
         let endpoint = format!("127.0.0.1:{}", ports::allocate()?);
         let mut server = start_etcd(env, dir.path(), &endpoint)?;
         wait_for_write(&mut server, &endpoint).await?;
-        let puts = export_keys(collections)?;
+        let puts = export_keys(collections, segments_each)?;
         let keys = puts.len();
         fill(&endpoint, puts).await?;
-        let snapshot = dir.path().join("snapshot.db").display().to_string();
+        Ok(Source { endpoint, segments: collections * segments_each, keys, _server: server, dir })
+    }
+
+    /// Returns the path of the file.
+    pub fn save_snapshot(&self) -> Result<String> {
+        let snapshot = self.dir.path().join("snapshot.db").display().to_string();
         let output =
-            Command::new("etcdctl").args(["--endpoints", &endpoint, "snapshot", "save", &snapshot]).output()?;
+            Command::new("etcdctl").args(["--endpoints", &self.endpoint, "snapshot", "save", &snapshot]).output()?;
         ensure!(output.status.success(), "etcdctl: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(Source { endpoint, snapshot, segments: collections * SEGMENTS_EACH, keys, _server: server, _dir: dir })
+        Ok(snapshot)
     }
 }
 
@@ -65,9 +69,9 @@ fn start_etcd(env: &BenchEnv, dir: &Path, endpoint: &str) -> Result<Server> {
     Server::start("etcd", dir, &env.etcd.program, arguments)
 }
 
-fn export_keys(collections: usize) -> Result<Vec<PutRequest>> {
-    let (mut state, _) = fixture::prepare(&vec![SEGMENTS_EACH; collections], SAVES)?;
-    let counter = IdCounter { next: fixture::segment_id(collections * SEGMENTS_EACH), backup_ms: 0 };
+fn export_keys(collections: usize, segments_each: usize) -> Result<Vec<PutRequest>> {
+    let (mut state, _) = fixture::prepare(&vec![segments_each; collections], SAVES)?;
+    let counter = IdCounter { next: fixture::segment_id(collections * segments_each), backup_ms: 0 };
     state.write(|txn| {
         ID_COUNTER.put(txn, &(), &counter);
         Ok(())
