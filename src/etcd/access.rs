@@ -9,12 +9,13 @@ use http::{HeaderMap, HeaderValue};
 use roost_cluster::keyring::Keyring;
 use roost_cluster::rpc::AuthProof;
 use roost_config::{Config, Secret};
+use roost_state_machine::pb::etcd::api::TxnRequest;
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-use super::error::{AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError, INVALID_AUTH_TOKEN, USER_EMPTY};
-use super::setting_keys::SettingKeys;
+use super::error::{AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError, INVALID_AUTH_TOKEN, SECRET_REQUIRED, USER_EMPTY};
+use super::setting_keys::{SettingKeys, WriteRequest};
 
 /// Metadata keys in which etcd's clients send their token, by gRPC and by HTTP.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
@@ -70,6 +71,14 @@ impl EtcdGuard {
     pub fn admit(&self, headers: &HeaderMap) -> Result<AuthProof, EtcdError> {
         let Some(keyring) = &self.keyring else { return Ok(AuthProof::None) };
         verify_token(keyring, token(headers).ok_or(USER_EMPTY)?.as_bytes()).ok_or(INVALID_AUTH_TOKEN)
+    }
+
+    /// Fails if the caller may not make this write. For calls that Roost does not serve itself.
+    pub fn check_write(&self, headers: &HeaderMap, write: &TxnRequest) -> Result<(), EtcdError> {
+        match &self.protected_keys {
+            Some(keys) if write.touches(keys) && self.admit(headers)? == AuthProof::Milvus => Err(SECRET_REQUIRED),
+            _ => Ok(()),
+        }
     }
 
     /// Waits until the password with which a call was admitted is removed. Returns `None` if the API is open.

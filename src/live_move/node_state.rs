@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use roost_cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_state_machine::pb::migration::{LiveMove, MoveStage};
-use roost_state_machine::state::cluster::migration::live;
+use roost_state_machine::state::cluster::migration::{self, live};
 use roost_state_machine::state::cluster::worker;
 use roost_state_machine::state::{Event, keyspace};
 use tokio::sync::watch;
@@ -33,6 +33,7 @@ pub(crate) struct NodeState {
     pub root_path: String,
     /// Whether the view has an etcd. Every call of a client reads this.
     is_forwarding: AtomicBool,
+    is_aborted: AtomicBool,
     view: watch::Sender<MoveView>,
     renewals: Mutex<Renewals>,
 }
@@ -49,6 +50,7 @@ impl NodeState {
             raft,
             root_path,
             is_forwarding: AtomicBool::new(false),
+            is_aborted: AtomicBool::new(false),
             view: watch::Sender::default(),
             renewals: Mutex::new(Renewals { since: Instant::now(), leases: BTreeMap::new() }),
         };
@@ -59,6 +61,11 @@ impl NodeState {
 
     pub fn is_forwarding(&self) -> bool {
         self.is_forwarding.load(Ordering::Acquire)
+    }
+
+    /// Whether the last import was a move that was given up.
+    pub fn is_aborted(&self) -> bool {
+        self.is_aborted.load(Ordering::Acquire)
     }
 
     /// The view may lag behind the tables.
@@ -106,6 +113,8 @@ impl NodeState {
         let etcd = row.etcd.clone().map(|settings| {
             known.filter(|known| known.settings == settings).unwrap_or_else(|| OldEtcdClient::new(settings))
         });
+        let import = self.raft.view().and_then(|view| migration::current(view.as_ref()));
+        self.is_aborted.store(import.is_ok_and(|import| import.is_aborted_move()), Ordering::Release);
         self.is_forwarding.store(etcd.is_some(), Ordering::Release);
         self.view.send_replace(MoveView { row: Arc::new(row), etcd });
     }

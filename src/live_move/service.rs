@@ -14,6 +14,7 @@ use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::peers::Peers;
 use roost_cluster::rpc::component::{Component, limited};
 use roost_config::Config;
+use roost_etcd::access::EtcdGuard;
 use roost_migration::live::Process;
 use roost_milvus::services::NodeServices;
 use roost_platform::process::shutdown::Shutdown;
@@ -79,8 +80,9 @@ impl LiveMoveService {
         }
     }
 
-    pub fn layer(&self) -> ForwardLayer {
-        ForwardLayer(self.state.clone())
+    /// `guard` is that of the etcd API.
+    pub fn layer(&self, guard: EtcdGuard) -> ForwardLayer {
+        ForwardLayer { state: self.state.clone(), guard }
     }
 
     /// Runs in place of the coordinators' tasks, while an import is open.
@@ -196,7 +198,7 @@ fn describe(Process { name, address, lease }: Process, via_roost: &BTreeSet<i64>
     MovingProcess { name, address, uses_roost: via_roost.contains(&lease) }
 }
 
-/// A process that lost the forwarding would exit, and then start an empty cluster on the same files.
+/// A process that lost the forwarding would exit. The callers of a member that is down have gone to another one.
 fn abort_blockers(status: &MoveStatus, members: &MemberReports) -> Vec<String> {
     let users = status.processes.iter().filter(|process| process.uses_roost);
     let mut blockers: Vec<String> =
@@ -206,7 +208,6 @@ fn abort_blockers(status: &MoveStatus, members: &MemberReports) -> Vec<String> {
     }
     let new = members.answers().filter(|(_, answer)| Duration::from_millis(answer.known_for_ms) < WATCHED_MIN);
     blockers.extend(new.map(|(id, _)| format!("node {id} has not forwarded long enough to know its callers")));
-    blockers.extend(members.silent());
     blockers
 }
 

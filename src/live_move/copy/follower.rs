@@ -1,10 +1,13 @@
 //! Watches the root path in the old etcd, and keeps the events until the mirror takes them.
 
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
+use roost_migration::live::Mirror;
 use roost_migration::source::pages::prefix_range;
 use roost_state_machine::limits::REPLY_BYTES_MAX;
 use roost_state_machine::pb::etcd::api::watch_client::WatchClient;
@@ -20,8 +23,23 @@ use crate::old_etcd::{OldEtcdClient, Session};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// The events that the mirror has not taken yet, in whole revisions.
+#[derive(Default)]
+pub(super) struct Inbox {
+    events: Mutex<Vec<Event>>,
+    has_dropped_events: AtomicBool,
+}
+
+impl Inbox {
+    pub fn deliver(&self, mirror: &mut Mirror) -> io::Result<()> {
+        let events = std::mem::take(&mut *self.events.lock());
+        let delivered = events.into_iter().try_for_each(|event| mirror.apply(event));
+        delivered.inspect_err(|_| self.has_dropped_events.store(true, Ordering::Release))
+    }
+}
+
 pub(crate) struct Follower {
-    events: Arc<Mutex<Vec<Event>>>,
+    pub(super) inbox: Arc<Inbox>,
     /// The revision of the last event. It closes when the etcd has compacted events that are missing.
     revision: watch::Receiver<i64>,
     /// Ends the watch when it is dropped.
@@ -31,31 +49,26 @@ pub(crate) struct Follower {
 struct Watcher {
     etcd: Arc<OldEtcdClient>,
     prefix: String,
-    events: Arc<Mutex<Vec<Event>>>,
+    inbox: Arc<Inbox>,
     revision: watch::Sender<i64>,
 }
 
 impl Follower {
     pub fn start(etcd: Arc<OldEtcdClient>, root_path: &str, after: i64) -> Self {
-        let events = Arc::<Mutex<_>>::default();
+        let inbox = Arc::<Inbox>::default();
         let (sender, revision) = watch::channel(after);
         let mut task = JoinSet::new();
-        task.spawn(Watcher { etcd, prefix: format!("{root_path}/"), events: events.clone(), revision: sender }.run());
-        Follower { events, revision, _task: task }
+        task.spawn(Watcher { etcd, prefix: format!("{root_path}/"), inbox: inbox.clone(), revision: sender }.run());
+        Follower { inbox, revision, _task: task }
     }
 
     pub fn has_lost_events(&self) -> bool {
-        self.revision.has_changed().is_err()
-    }
-
-    /// Returns whole revisions.
-    pub fn take_events(&self) -> Vec<Event> {
-        std::mem::take(&mut self.events.lock())
+        self.revision.has_changed().is_err() || self.inbox.has_dropped_events.load(Ordering::Acquire)
     }
 
     /// Returns the key of the oldest event that the mirror has not taken, if it is before `revision`.
     pub fn first_change_before(&self, revision: i64) -> Option<Vec<u8>> {
-        let events = self.events.lock();
+        let events = self.inbox.events.lock();
         events.first()?.kv.as_ref().filter(|row| row.mod_revision < revision).map(|row| row.key.clone())
     }
 
@@ -94,7 +107,7 @@ impl Watcher {
                 return Err(Status::cancelled(answer.cancel_reason));
             }
             let last = answer.events.last().and_then(|event| event.kv.as_ref()).map(|row| row.mod_revision);
-            self.events.lock().extend(answer.events);
+            self.inbox.events.lock().extend(answer.events);
             if let Some(revision) = last {
                 self.revision.send_replace(revision);
             }

@@ -60,9 +60,9 @@ impl MetadataCopy {
 
     /// Applies the events that have arrived. Returns the mirror's revision.
     pub async fn catch_up(&self) -> Result<i64, MoveError> {
-        let events = self.follower.take_events();
-        self.with_mirror(|mirror| {
-            events.into_iter().try_for_each(|event| mirror.apply(event))?;
+        let inbox = self.follower.inbox.clone();
+        self.with_mirror(move |mirror| {
+            inbox.deliver(mirror)?;
             Ok(mirror.revision())
         })
         .await

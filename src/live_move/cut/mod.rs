@@ -25,6 +25,8 @@ use exit::ExitWatch;
 use fence::Counter;
 
 const LEASES_ASKED_AT_ONCE: usize = 32;
+/// More could not be copied while calls are held.
+const SEGMENTS_LEFT_MAX: u64 = 20_000;
 const NO_COORDINATOR: &str = "no mixcoord is active: start one, because only its exit proves that none still runs";
 
 /// Describes what keeps a cut from beginning. `via_roost` has the leases that were renewed through Roost.
@@ -36,7 +38,9 @@ pub(crate) fn blockers(processes: &[Process], via_roost: &BTreeSet<i64>) -> Vec<
 /// Describes what the coordinator must do before a cut.
 pub(crate) fn open_work(mirror: &Mirror) -> Result<Vec<String>, MoveError> {
     let absent = mirror.coordinator().is_none().then(|| NO_COORDINATOR.to_owned());
-    Ok(absent.into_iter().chain(mirror.open_work()?).collect())
+    let left = mirror.segments_left();
+    let backlog = (left > SEGMENTS_LEFT_MAX).then(|| format!("{left} segments are not copied, sorted or indexed yet"));
+    Ok(absent.into_iter().chain(backlog).chain(mirror.open_work()?).collect())
 }
 
 pub(crate) struct Cut<'a> {

@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
-use prost::Message;
+use prost::{DecodeError, Message};
 use roost_cluster::call::Call;
 use roost_cluster::rpc::body::grpc_reply;
 use roost_cluster::rpc::{HttpService, call_local, fields};
+use roost_etcd::access::EtcdGuard;
 use roost_state_machine::limits::MESSAGE_BYTES_MAX;
 use roost_state_machine::pb::etcd::api::request_op::Request as Op;
-use roost_state_machine::pb::etcd::api::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader, TxnRequest};
+use roost_state_machine::pb::etcd::api::{
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RequestOp, ResponseHeader, TxnRequest,
+};
 use roost_state_machine::pb::migration::{LiveMove, MoveStage};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -35,6 +38,7 @@ struct ForwardedCall<'a> {
 /// The ingress ends the call at its deadline.
 pub(super) async fn serve(
     state: &NodeState,
+    guard: &EtcdGuard,
     inner: impl HttpService,
     path: &'static str,
     request: Request<Body>,
@@ -44,10 +48,12 @@ pub(super) async fn serve(
     let frame = Limited::new(body, MESSAGE_BYTES_MAX).collect().await.map_err(Status::from_error)?.to_bytes();
     let message = fields::unframe(&frame).ok_or_else(|| Status::invalid_argument("a call has one request"))?;
     let call = ForwardedCall { state, path, message, deadline: call.deadline };
+    let write = call.decode_write().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    guard.check_write(&parts.headers, &write)?;
     if let Some(answer) = call.forward().await? {
         return Ok(grpc_reply(fields::frame(&answer)));
     }
-    if call.writes_for_coordinator() {
+    if writes_for_coordinator(&state.root_path, &write) {
         return Err(Status::failed_precondition("etcdserver: Roost is this cluster's coordinator now"));
     }
     Ok(call_local(inner, Request::from_parts(parts, Body::new(Full::new(frame)))).await)
@@ -114,19 +120,24 @@ impl ForwardedCall<'_> {
         row.has_ended(request.id).then(|| answer.encode_to_vec().into())
     }
 
-    /// This node may not have noticed yet that the coordinator, whose calls it has held, is gone.
-    fn writes_for_coordinator(&self) -> bool {
-        let is_coordinators = |key: &[u8]| roost_migration::is_coordinator_key(&self.state.root_path, key);
-        match self.path {
-            PUT => fields::field(self.message, 1).is_some_and(is_coordinators),
-            TXN => TxnRequest::decode(self.message)
-                .unwrap_or_default()
-                .success
-                .iter()
-                .any(|op| matches!(&op.request, Some(Op::RequestPut(put)) if is_coordinators(&put.key))),
-            _ => false,
-        }
+    /// Returns the call as a transaction, which is empty unless the call may write keys.
+    fn decode_write(&self) -> Result<TxnRequest, DecodeError> {
+        let request = match self.path {
+            TXN => return TxnRequest::decode(self.message),
+            PUT => Op::RequestPut(Message::decode(self.message)?),
+            DELETE_RANGE => Op::RequestDeleteRange(Message::decode(self.message)?),
+            _ => return Ok(TxnRequest::default()),
+        };
+        Ok(TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() })
     }
+}
+
+/// This node may not have noticed yet that the coordinator, whose calls it has held, is gone.
+fn writes_for_coordinator(root_path: &str, write: &TxnRequest) -> bool {
+    write.success.iter().any(|op| match &op.request {
+        Some(Op::RequestPut(put)) => roost_migration::is_coordinator_key(root_path, &put.key),
+        _ => false,
+    })
 }
 
 /// Every response of etcd has its header in the first field.

@@ -105,6 +105,16 @@ fn segment_ids(tasks: &[ImportTaskV2]) -> impl Iterator<Item = i64> {
     tasks.iter().flat_map(|task| task.segment_i_ds.iter().chain(&task.sorted_segment_i_ds)).copied()
 }
 
+/// Returns the ids of the jobs that have neither completed nor failed.
+pub(crate) fn running_imports(meta: &MetaKv<'_>) -> Result<Vec<i64>> {
+    let mut ids = Vec::new();
+    for entry in meta.scan(path::IMPORT_JOBS) {
+        let job = to_job(&entry?.decode()?);
+        ids.extend((!job.has_ended()).then_some(job.id));
+    }
+    Ok(ids)
+}
+
 /// Returns the segments of all jobs but the completed ones.
 pub(super) fn unfinished_segments(meta: &MetaKv<'_>) -> Result<Vec<i64>> {
     let mut tasks = read_tasks(meta)?;

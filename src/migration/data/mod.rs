@@ -24,7 +24,7 @@ mod tests;
 
 pub(crate) use export::export;
 pub(crate) use import::import;
-pub(crate) use jobs::is_two_phase;
+pub(crate) use jobs::{is_two_phase, running_imports};
 pub(crate) use path::KINDS;
 
 use crate::{MetaKv, MigrationReport, Result};

@@ -7,7 +7,7 @@ use roost_state_machine::state::cluster::worker::{self, SessionValue};
 
 use super::mirror::Mirror;
 use crate::streaming::PCHANNELS;
-use crate::{Result, unfinished};
+use crate::{Result, data, unfinished};
 
 /// The session of the active coordinator. Each coordinator also has one with its server id after this name.
 const COORDINATOR: &str = "mixcoord";
@@ -46,11 +46,12 @@ impl Mirror {
         self.sessions().filter(|process| process.name.starts_with(COORDINATOR)).map(|process| process.lease).collect()
     }
 
-    /// Describes what the coordinator must finish first. Roost would repeat it to nodes that have already done it.
+    /// Describes what the coordinator must finish first. Roost would begin it again, on nodes that have done a part.
     pub fn open_work(&self) -> Result<Vec<String>> {
         let meta = self.meta();
         let broadcasts = unfinished::open_broadcasts(&meta)?;
         let mut work: Vec<String> = broadcasts.into_iter().map(|name| format!("{name} is under way")).collect();
+        work.extend(data::running_imports(&meta)?.iter().map(|id| format!("the bulk import {id} has not ended")));
         let names: BTreeSet<String> = self.sessions().map(|process| process.name).collect();
         for entry in meta.scan(PCHANNELS) {
             let entry = entry?;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use roost_state_machine::pb::etcd::kv::KeyValue;
 use roost_state_machine::pb::migration::Key;
 use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::state::engine::limits::MAX_CHANGED_KEYS;
 
 use super::batches;
 use super::mirror::{Mirror, Translation};
@@ -22,13 +23,17 @@ pub struct Rest {
 impl Mirror {
     /// The segments of this step stay pending, because the cut may fail.
     pub fn rest(&mut self) -> Result<Rest> {
-        let (ids, Translation { records, report }) = self.translate_pending()?;
+        let (ids, Translation { records, mut report }) = self.translate_pending()?;
         let mut records: Vec<Subject> = records.into_iter().map(|record| self.with_revisions(record)).collect();
         let ending = self.coordinator_leases();
         let leased = self.keys.values().filter(|row| row.lease != 0 && !ending.contains(&row.lease));
         // A `mixcoord` that its supervisor starts again finds Roost as its etcd.
         let barrier = self.keys.get(&fence::barrier_key(&self.root_path));
         records.extend(leased.clone().chain(barrier).cloned().map(Subject::MovedKey));
+        let keys = records.iter().filter(|record| matches!(record, Subject::MovedKey(_))).count();
+        if keys > MAX_CHANGED_KEYS {
+            report.refusals.add(format!("the nodes have {keys} keys, and a cut moves {MAX_CHANGED_KEYS} at most"));
+        }
         let leases = leased.map(|row| row.lease).collect();
         Ok(Rest { batches: batches::pack(&Vec::from_iter(ids), records), leases, report })
     }

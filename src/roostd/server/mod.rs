@@ -48,6 +48,7 @@ use ingress::{IngressLayer, JsonGateway, JsonLayer, ListenerKind, PeerGateLayer,
 use listener::{ListenerPort, PeerLayer, TrafficCounters};
 use roost_cluster::rpc::{ForwardedCallLayer, Middleware};
 use roost_config::ListenConfig;
+use roost_etcd::access::EtcdGuard;
 use roost_platform::process::metrics::Metrics;
 use roost_platform::process::series::on_scrape;
 use roost_platform::process::shutdown::{self, Shutdown};
@@ -169,7 +170,7 @@ pub async fn run(
     let json =
         node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
     let client =
-        JsonLayer(json).wrap(ingress(ListenerKind::Client).wrap(node.live_move.layer().wrap(client.prepare())));
+        JsonLayer(json).wrap(ingress(ListenerKind::Client).wrap(node.live_move.layer(guard).wrap(client.prepare())));
     let client = tokio::spawn(listeners.client.serve(client, stopped(&call_shutdown)));
 
     let internal = ingress(ListenerKind::Internal).wrap(services::internal(&node, health).prepare());

@@ -43,7 +43,8 @@ impl Apply for ClearMigration {
             let first_id = id::next(ctx.txn)?;
             garbage::set_first_id(ctx.txn, first_id)?;
         }
-        super::resume_serving(ctx, &Import { ended_ms: ctx.now_ms, former: import.former, ..Import::default() })?;
+        let Import { former, is_live, .. } = import;
+        super::resume_serving(ctx, &Import { ended_ms: ctx.now_ms, former, is_live, ..Import::default() })?;
         let digest = MigrationDigest::try_from(import.digest.as_slice())?;
         journal::event(journal::MIGRATION, "aborted", digest).detail(import.description).write(ctx)?;
         Ok(MigrationAck)

@@ -126,6 +126,11 @@ impl Import {
         self.is_live && self.phase() == Phase::Receiving
     }
 
+    /// Whether the last import was a live move that was given up.
+    pub fn is_aborted_move(&self) -> bool {
+        self.is_live && matches!(self.phase(), Phase::Aborting | Phase::None)
+    }
+
     pub fn is_exported(&self) -> bool {
         self.closed_index != 0
     }
