@@ -64,6 +64,7 @@ impl Ingress {
             };
         }
         let response = self.serve(side, inner, request, method, record).await;
+        let response = Ingress::recheck_operator(operator.as_ref(), method, response);
         let response = self.end_on_detach(method, self.end_on_revocation(operator, uri.path(), response));
         if self.is_forwarded(uri.path(), Some(&response)) {
             return trailers_only_on_error(response);

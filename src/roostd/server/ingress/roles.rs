@@ -80,6 +80,19 @@ impl Ingress {
         operator.revalidate(deadline).await
     }
 
+    /// Fails an unconfirmed read if its own read barrier has brought this node a change of the account.
+    pub(super) fn recheck_operator(
+        operator: Option<&AuthenticatedOperator>,
+        method: Option<MethodInfo>,
+        response: Response<Body>,
+    ) -> Response<Body> {
+        let is_unconfirmed = method.is_some_and(|method| !must_confirm(method));
+        if is_unconfirmed && operator.is_some_and(AuthenticatedOperator::has_changed) {
+            return AuthenticatedOperator::changed_error().into_http();
+        }
+        response
+    }
+
     /// Ends a stream when the account of its operator changes.
     pub(super) fn end_on_revocation(
         &self,
