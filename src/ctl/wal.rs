@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use roost_state_machine::pb::roost_streaming::{ChangeWalRequest, ChannelWal, DescribeWalRequest, DescribeWalResponse};
+use roost_state_machine::state::streaming::wal_change::LOSS_ADVICE;
 use serde::Serialize;
 
 use super::channel::client;
@@ -66,11 +67,13 @@ async fn describe(ctx: &Context) -> Result<DescribeWalResponse, CtlError> {
 
 async fn change(ctx: &Context, args: ChangeArgs) -> Result<(), CtlError> {
     let kind = args.kind.to_lowercase();
-    if let Some(question) = question(&describe(ctx).await?, &kind).filter(|_| !args.dry_run) {
-        confirm(ctx.yes, &question)?;
+    let question = question(&describe(ctx).await?, &kind).filter(|_| !args.dry_run);
+    if let Some(question) = &question {
+        confirm(ctx.yes, question)?;
     }
+    let accept_loss = question.is_some_and(|question| question.contains(LOSS_ADVICE));
     let session = ctx.dialer.with_leader().await?;
-    let request = ChangeWalRequest { kind: kind.clone(), dry_run: args.dry_run };
+    let request = ChangeWalRequest { kind: kind.clone(), dry_run: args.dry_run, accept_loss };
     let check = session.call(request, async |channel, req| client(channel).change_wal(req).await).await?.check;
     let refused = |reason: &str| CtlError::Failed(format!("the WAL cannot change to {kind}: {reason}"));
     let poll = async || {

@@ -6,9 +6,9 @@ use std::io;
 use roost_milvus::nodes::wal_kind::kinds_in_use;
 use roost_raft::kv::Read;
 use roost_state_machine::state::cluster::worker;
+use roost_state_machine::state::streaming::quarantine::BROKER_RETENTION;
 
-/// As long as Milvus keeps the WALs that it trims itself. Kafka's own default is a week.
-const ASSUMED_RETENTION_HOURS: u64 = 72;
+const ASSUMED_RETENTION_HOURS: u64 = BROKER_RETENTION.as_secs() / 3600;
 const HOUR_MS: u64 = 3_600_000;
 
 /// Describes the possible loss. The text has no age, because an operator accepts it by repeating it.

@@ -12,7 +12,7 @@ use roost_state_machine::pb::store::KeyRow;
 use roost_state_machine::state::View;
 use roost_state_machine::state::cluster::{settings, worker};
 use roost_state_machine::state::keyspace::woodpecker;
-use roost_state_machine::state::streaming::{orphan, quarantine, replayed_drop};
+use roost_state_machine::state::streaming::{orphan, quarantine, replayed_drop, wal_change};
 
 use super::woodpecker::{ClusterWals, SKIP_LEASED};
 use crate::{KvSink, MetaKv, MigrationReport, RecordSink, Result};
@@ -117,6 +117,9 @@ fn refuse_unfinished_restore(view: &View<'_>, report: &mut MigrationReport) -> R
 
 pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
     refuse_unfinished_restore(view, report)?;
+    if wal_change::running(view.as_ref())?.is_some() {
+        report.refusals.add("the WAL is being changed: start Milvus' nodes, and let that finish".to_owned());
+    }
     report_roost_settings(view, sink.root_path, report)?;
     let groups = key_groups(sink.root_path, &woodpecker::prefixes(view.as_ref(), sink.root_path)?);
     let sessions = worker::session_prefix(sink.root_path);

@@ -9,9 +9,11 @@ use roost_state_machine::pb::common::WalName;
 use roost_state_machine::pb::messages::Message;
 use roost_state_machine::pb::store::{self, PChannelState, WalStage};
 use roost_state_machine::pb::streaming::PChannelInfo;
-use roost_state_machine::state::keyspace;
-use roost_state_machine::state::streaming::quarantine;
-use roost_state_machine::state::streaming::wal_change::{self, AdvanceChannelWal, ChannelWalStep, kind_name};
+use roost_state_machine::state::streaming::quarantine::{self, BROKER_RETENTION};
+use roost_state_machine::state::streaming::wal_change::{
+    self, AdvanceChannelWal, ChannelWalStep, LOSS_ADVICE, kind_name,
+};
+use roost_state_machine::state::{keyspace, physical_ms};
 use tokio::time::{sleep, timeout};
 
 use super::{ChangeContext, Error, messages};
@@ -78,11 +80,10 @@ impl ChangeContext<'_> {
         if row.wal_stage() != WalStage::Flushing || !self.is_wanted(&row)? {
             return Ok(());
         }
-        let flush = async {
-            let ts = self.append(name, &messages::flush_all(name)).await?;
-            self.wait_until_flushed(&row, ts, FLUSH_TIMEOUT).await
-        };
-        tokio::try_join!(flush, self.list_delegators(name))?;
+        // First, or each attempt would seal the growing segments while a node does not answer.
+        self.list_delegators(name).await?;
+        let ts = self.append(name, &messages::flush_all(name)).await?;
+        self.wait_until_flushed(&row, ts, FLUSH_TIMEOUT).await?;
         self.step(&row, ChannelWalStep::Hold).await
     }
 
@@ -152,25 +153,33 @@ impl ChangeContext<'_> {
     /// The cluster whose backup was restored may have ended the WAL, and gone on in the target. Delegators would then
     /// read today's time ticks, and skip its writes there. Fails if these cannot be found, unless that is accepted.
     async fn prepare_replay(&self, row: &store::PChannel) -> Result<(), Error> {
-        let store::ChannelWal { target, end_ts, .. } = row.wal.unwrap_or_default();
-        if end_ts == 0 || end_ts >= quarantine::ended_ts(self.leader.view()?.as_ref())? {
+        if !row.was_ended_before(quarantine::ended_ts(self.leader.view()?.as_ref())?) {
             return Ok(());
         }
-        let name = &row.name;
-        self.stop_all_delegators(name).await?;
-        let view = self.leader.view()?;
-        let mut is_readable = target != i32::from(WalName::WoodPecker);
-        for prefix in quarantine::woodpecker_prefixes(view.as_ref())? {
-            is_readable |= keyspace::get(view.as_ref(), format!("{prefix}logs/{name}").as_bytes())?.is_some();
-        }
-        if is_readable || wal_change::running(view.as_ref())?.is_some_and(|change| change.accepts_loss) {
-            return Ok(());
-        }
-        let kind = kind_name(target);
+        self.stop_all_delegators(&row.name).await?;
+        let change = wal_change::running(self.leader.view()?.as_ref())?.unwrap_or_default();
+        let Some(loss) = self.possible_loss(row)?.filter(|_| !change.accepts_loss) else { return Ok(()) };
+        let kind = kind_name(row.wal.unwrap_or_default().target);
         Err(Error::Obstacle(format!(
-            "the restored backup is from before the change to {kind}, and lacks the keys that find the later writes; \
-             restore a newer backup, or accept their loss with `roostctl wal change {kind}`"
+            "the restored backup is from before the change to {kind}, {loss} the later writes; {LOSS_ADVICE} \
+             `roostctl wal change {}`",
+            kind_name(change.target)
         )))
+    }
+
+    fn possible_loss(&self, row: &store::PChannel) -> io::Result<Option<&'static str>> {
+        let store::ChannelWal { target, end_ts, .. } = row.wal.unwrap_or_default();
+        if target != i32::from(WalName::WoodPecker) {
+            let age = Duration::from_millis(self.leader.now_ms().saturating_sub(physical_ms(end_ts)));
+            return Ok((age > BROKER_RETENTION).then_some("which is so long ago that the broker may have deleted"));
+        }
+        let view = self.leader.view()?;
+        for prefix in quarantine::woodpecker_prefixes(view.as_ref())? {
+            if keyspace::get(view.as_ref(), format!("{prefix}logs/{}", row.name).as_bytes())?.is_some() {
+                return Ok(None);
+            }
+        }
+        Ok(Some("and lacks the keys that find"))
     }
 
     fn row(&self, name: &str) -> io::Result<store::PChannel> {

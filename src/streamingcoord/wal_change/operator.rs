@@ -20,7 +20,8 @@ pub(crate) async fn request(
     let unknown =
         || Rejection::invalid(format!("the target is woodpecker, kafka or pulsar, not {}", truncate(&request.kind)));
     let target = wal_change::parse_kind(&request.kind).ok_or_else(unknown)?.into();
-    let begun = metastore.propose(call, BeginWalCheck { target, is_dry_run: request.dry_run }).await?;
+    let begin = BeginWalCheck { target, is_dry_run: request.dry_run, accepts_loss: request.accept_loss };
+    let begun = metastore.propose(call, begin).await?;
     Ok(ChangeWalResponse { check: begun.number })
 }
 

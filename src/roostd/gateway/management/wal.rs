@@ -28,7 +28,7 @@ pub(super) async fn alter(ctx: &RouteContext<'_>) -> RouteResult {
     if parse_kind(&kind).is_none() {
         return Err(RouteError::bad_request("unknown target_wal_name"));
     }
-    let request = ChangeWalRequest { kind: kind.clone(), dry_run: false };
+    let request = ChangeWalRequest { kind: kind.clone(), ..ChangeWalRequest::default() };
     let ChangeWalResponse { check } = ctx.caller.call(ACTION, CHANGE_WAL, &request).await?;
     let deadline = Instant::now() + WAIT_MAX;
     let mut has_waited = check != 0;

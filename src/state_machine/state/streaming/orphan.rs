@@ -83,10 +83,12 @@ fn scan_prefix(read: &dyn Read, prefix: &str) -> io::Result<Vec<String>> {
 
 /// Whether a WAL may have orphans that are not known yet, because no node has opened it since the restore.
 pub fn may_have_unknown(read: &dyn Read) -> io::Result<bool> {
-    let ended_ms = physical_ms(quarantine::ended_ts(read)?);
+    let ended_ts = quarantine::ended_ts(read)?;
+    let ended_ms = physical_ms(ended_ts);
     // A restore removes each pchannel's node. That holds even if the backup's clock was ahead.
     let is_unopened = |row: &store::PChannel| {
-        row.state() != PChannelState::Assigned && (row.node.is_none() || row.last_assigned_ms < ended_ms)
+        row.has_unreplayed_wal(ended_ts)
+            || (row.state() != PChannelState::Assigned && (row.node.is_none() || row.last_assigned_ms < ended_ms))
     };
     Ok(quarantine::duration(read)?.is_some() || (ended_ms > 0 && pchannel::all(read)?.iter().any(is_unopened)))
 }

@@ -34,6 +34,10 @@ const CATALOG_INFIX: &str = "/meta/root-coord/";
 const KEY: &[u8] = b"roost/quarantine";
 /// Marks a restored cluster permanently. Once the quarantine has ended, the value is the timestamp of its end.
 const RESTORED_KEY: &[u8] = b"roost/restored";
+/// How long Kafka and Pulsar are assumed to keep a WAL: as long as Milvus keeps those that it trims itself. Kafka's own
+/// default is a week.
+pub const BROKER_RETENTION: Duration = Duration::from_hours(72);
+
 /// Milvus' default `common.session.ttl`, used if the backup has no streaming node session.
 const DEFAULT_TTL_S: i64 = 15;
 

@@ -12,6 +12,7 @@ use crate::pb::store;
 use crate::state::View;
 use crate::state::catalog::param_key::MAX_FIELD_ID;
 use crate::state::catalog::system_field::FIRST_USER_ID;
+use crate::state::streaming::broadcast::message::to_pchannel;
 use crate::state::streaming::quarantine;
 
 pub(super) struct FieldIdAllocator {
@@ -88,6 +89,10 @@ fn is_being_replayed(view: &View<'_>, row: &store::Collection) -> io::Result<boo
     let ended_ts = if in_quarantine { u64::MAX } else { quarantine::ended_ts(view.as_ref())? };
     for vchannel in &row.vchannels {
         if view.segments().checkpoint(vchannel)?.is_some_and(|checkpoint| checkpoint.timestamp < ended_ts) {
+            return Ok(true);
+        }
+        // The flush at the end of the old WAL has moved the checkpoint past what the next one holds.
+        if view.pchannel(to_pchannel(vchannel))?.is_some_and(|pchannel| pchannel.has_unreplayed_wal(ended_ts)) {
             return Ok(true);
         }
     }

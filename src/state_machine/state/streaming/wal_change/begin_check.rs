@@ -1,6 +1,6 @@
 //! Asks the leader to check a kind of WAL, and to change to it if the check passes.
 
-use std::fmt;
+use std::{fmt, io};
 
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,8 @@ pub struct BeginWalCheck {
     pub target: i32,
     /// Whether no change follows the check.
     pub is_dry_run: bool,
+    /// The operator was told that a restored cluster may not find the writes in the next WAL.
+    pub accepts_loss: bool,
 }
 
 impl Apply for BeginWalCheck {
@@ -33,7 +35,7 @@ impl Apply for BeginWalCheck {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<WalCheckBegun, ApplyError> {
-        let BeginWalCheck { target, is_dry_run } = *self;
+        let BeginWalCheck { target, is_dry_run, accepts_loss } = *self;
         let mut meta = pchannel::streaming_meta(ctx.txn)?;
         let last = meta.wal_check.clone().unwrap_or_default();
         if last.is_running && (last.target, last.is_dry_run) == (target, is_dry_run) {
@@ -47,7 +49,7 @@ impl Apply for BeginWalCheck {
         let running = meta.wal_change.as_mut().filter(|change| change.ended_ms == 0);
         let number = match running {
             Some(change) if change.target == target && !is_dry_run => {
-                change.accepts_loss = change.followed_ts > 0;
+                change.accepts_loss |= accepts_loss && awaits_replay(ctx.txn)?;
                 0
             }
             None if is_in_use && !is_dry_run => return Ok(WalCheckBegun { number: 0 }),
@@ -68,6 +70,12 @@ impl fmt::Display for BeginWalCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "begin check of WAL {} dry_run={}", kind_name(self.target), self.is_dry_run)
     }
+}
+
+/// A consent that came earlier would pass into backups, and so to later restores.
+fn awaits_replay(read: &dyn Read) -> io::Result<bool> {
+    let ended_ts = quarantine::ended_ts(read)?;
+    Ok(pchannel::all(read)?.iter().any(|row| row.was_ended_before(ended_ts)))
 }
 
 impl BeginWalCheck {
@@ -116,7 +124,7 @@ mod tests {
 
     #[test]
     fn stored_bytes() {
-        let command = BeginWalCheck { target: 3, is_dry_run: true };
-        assert_stored_as(command, WalCheckBegun { number: 2 }, ["0112080601", "01150602"]);
+        let command = BeginWalCheck { target: 3, is_dry_run: true, accepts_loss: false };
+        assert_stored_as(command, WalCheckBegun { number: 2 }, ["011208060100", "01150602"]);
     }
 }

@@ -25,4 +25,4 @@ pub use follow::FollowWalChange;
 pub use positions::{checkpoint_at_start, is_flushed, unflushed_vchannels};
 pub(crate) use positions::{repair_recovery_checkpoint, wal_of_new_channel};
 pub(crate) use read::has_left;
-pub use read::{channel_kind, is_past, kind_name, may_watch, parse_kind, running, setting_key};
+pub use read::{LOSS_ADVICE, channel_kind, is_past, kind_name, may_watch, parse_kind, running, setting_key};

@@ -99,3 +99,19 @@ impl DescribeWalResponse {
         }
     }
 }
+
+/// How an obstacle ends that only an operator's consent removes.
+pub const LOSS_ADVICE: &str = "restore a newer backup, or accept their loss with";
+
+impl store::PChannel {
+    /// Whether the old cluster has ended this channel's WAL, before a restore whose quarantine ended at `ended_ts`.
+    pub fn was_ended_before(&self, ended_ts: u64) -> bool {
+        self.wal.is_some_and(|wal| (1..ended_ts).contains(&wal.end_ts))
+    }
+
+    /// Whether the old cluster has gone on in another WAL, which no node has replayed since that restore.
+    pub(crate) fn has_unreplayed_wal(&self, ended_ts: u64) -> bool {
+        let is_opening = self.wal_stage() == WalStage::Opening && self.state() != store::PChannelState::Assigned;
+        self.was_ended_before(ended_ts) || (is_opening && self.wal.is_some_and(|wal| wal.since_ts < ended_ts))
+    }
+}

@@ -12,7 +12,9 @@ use crate::state::cluster::backup;
 use crate::state::cluster::worker::{RegisterWorker, SetWorkerPrefix};
 use crate::state::data::segment::{SaveCheckpoints, WalPosition};
 use crate::state::keyspace::{self, PutKey};
+use crate::state::streaming::orphan;
 use crate::state::streaming::pchannel::{self, AddPChannels, AssignPChannels, FinishAssignments, MarkUnavailable};
+use crate::state::streaming::quarantine;
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -95,7 +97,7 @@ impl Cluster {
     }
 
     fn request(&mut self, target: WalName, is_dry_run: bool) -> u64 {
-        match self.world.run(BeginWalCheck { target: target.into(), is_dry_run }) {
+        match self.world.run(BeginWalCheck { target: target.into(), is_dry_run, accepts_loss: false }) {
             Reply::PChannel(PChannelReply::WalCheckBegun { number }) => number,
             other => panic!("{other:?}"),
         }
@@ -231,18 +233,20 @@ fn only_a_passed_check_begins_a_change() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.request(Kafka, false), 0);
     assert_eq!([cluster.request(Pulsar, true), cluster.request(Pulsar, true)], [1, 1]);
-    let other = cluster.world.run_rejected(BeginWalCheck { target: WoodPecker.into(), is_dry_run: false });
+    let other =
+        cluster.world.run_rejected(BeginWalCheck { target: WoodPecker.into(), is_dry_run: false, accepts_loss: false });
     assert!(other.to_string().contains("the check of pulsar is still running"), "{other}");
     assert!(cluster.end_check(1, "") && cluster.running().is_none());
     assert_eq!(cluster.request(Pulsar, false), 2);
     assert!(!cluster.end_check(1, "") && cluster.end_check(2, "no broker") && cluster.running().is_none());
     assert!(!cluster.step(Flush));
     for target in [RocksMq.into(), 0, 77] {
-        let error = cluster.world.run_rejected(BeginWalCheck { target, is_dry_run: false });
+        let error = cluster.world.run_rejected(BeginWalCheck { target, is_dry_run: false, accepts_loss: false });
         assert!(error.to_string().contains("the target is woodpecker, kafka or pulsar"), "{error}");
     }
     cluster.add_channel(1);
-    let error = cluster.world.run_rejected(BeginWalCheck { target: Pulsar.into(), is_dry_run: false });
+    let error =
+        cluster.world.run_rejected(BeginWalCheck { target: Pulsar.into(), is_dry_run: false, accepts_loss: false });
     assert!(error.to_string().contains("has no recovery checkpoint"), "{error}");
 }
 
@@ -254,7 +258,14 @@ fn a_replayed_end_of_the_wal_holds_the_channel_for_good() {
     assert!(cluster.follow(Kafka, WoodPecker, 15) && !cluster.follow(Kafka, WoodPecker, 16));
     assert!(cluster.row().is_held() && !cluster.step(Release));
     assert!(!cluster.running().unwrap().accepts_loss);
+    let consent = BeginWalCheck { target: WoodPecker.into(), is_dry_run: false, accepts_loss: true };
+    cluster.world.run(consent.clone());
+    assert!(!cluster.running().unwrap().accepts_loss, "the cluster is not restored");
+    cluster.world.run(PutKey { request: quarantine::end_marker(1 << 20).encode_to_vec() });
+    assert!(orphan::may_have_unknown(cluster.world.view().as_ref()).unwrap());
     assert_eq!(cluster.request(WoodPecker, false), 0);
+    assert!(!cluster.running().unwrap().accepts_loss, "a repeated request is no consent");
+    cluster.world.run(consent);
     assert!(cluster.running().unwrap().accepts_loss);
     cluster.open();
     cluster.switch();
