@@ -21,8 +21,11 @@ import servers
 from backup_tool import BackupTool
 from changes import time_changes
 from deployment import Deployment, Milvus, Node, alter_wal, forwards
+from live_move import LiveMove
+from moving import GRACE_SECONDS
 from outage import Outage
 from processes import eventually
+from protocol import ask
 from rows import Collection
 from scenarios import Scenarios, distribution, seconds_of
 from session import Session
@@ -33,6 +36,8 @@ ROWS_OF_IDLE = 100
 # Each loader mostly waits for the nodes' periodic tasks.
 LOADERS = 64
 MIXCOORD_PORT = 22125
+# roost-bench writes it to see that a cluster is ready.
+READY_KEY = b"bench/ready"
 
 
 class Bench:
@@ -74,6 +79,30 @@ class Bench:
     def start_mixcoord_again(self) -> None:
         self._mixcoords[0].start()
 
+    def stop_active_mixcoord(self, entry: str) -> dict[str, object]:
+        """Measures the outage of a graceful stop, at which a standby need not wait for a session to expire."""
+        with connect(entry) as channel:
+            return prepare_outage(channel).measure(partial(os.kill, self.mixcoord(), signal.SIGTERM))
+
+    def cut_over(self, entry: str, old_etcd: str, roost: str, roostctl: list[str], secret: str) -> dict[str, object]:
+        """Measures the outage at the cut of a live move. No collection exists yet, so all processes restart at once."""
+        # A move needs an empty cluster.
+        ask(int(roost.rpartition(":")[2]), "etcdserverpb.KV/DeleteRange", key=READY_KEY)
+        move = LiveMove(roostctl, secret)
+        move.start(old_etcd)
+        for node in self._deployment.nodes + self._mixcoords:
+            node.stop_within(GRACE_SECONDS)
+        mixcoords = len(self._mixcoords)
+        self._deployment.nodes.clear()
+        self._mixcoords.clear()
+        self.start(roost, mixcoords, [entry])
+        with connect(entry) as channel:
+            outage = move.measure_cut(prepare_outage(channel))
+        # The cut has ended them.
+        self._mixcoords.clear()
+        self.check()
+        return outage
+
     def live(self, entry: str, name: str) -> dict[str, float]:
         with connect(entry) as channel:
             return Collection(channel, name).live(ROWS)
@@ -104,8 +133,7 @@ class Bench:
     def outage(self, entry: str, victim: int | str, hangs: bool) -> dict[str, object]:
         """`victim` is a pid, or a role whose busiest node will fail."""
         with connect(entry) as channel:
-            collection = Collection(channel, "outage")
-            collection.live(ROWS, shards=2)
+            outage = prepare_outage(channel)
 
             def fail() -> None:
                 process, port = self._find(victim)
@@ -113,7 +141,7 @@ class Bench:
                     Session(self._etcd_port, port).wait_until_between_renewals()
                 os.kill(process, signal.SIGSTOP if hangs else signal.SIGKILL)
 
-            return Outage(collection, ROWS).measure(fail)
+            return outage.measure(fail)
 
     def change_wal(self, entry: str, roost: list[str] | None, target: str) -> dict[str, object]:
         """`roost` has the address of Roost's management routes, and its secret."""
@@ -158,6 +186,12 @@ class Bench:
         busiest = max(self._deployment.having(role), key=holdings)
         assert holdings(busiest), f"no {role} serves the collection"
         return busiest
+
+
+def prepare_outage(channel: grpc.Channel) -> Outage:
+    collection = Collection(channel, "outage")
+    collection.live(ROWS, shards=2)
+    return Outage(collection, ROWS)
 
 
 def connect(entry: str) -> grpc.Channel:

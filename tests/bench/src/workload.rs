@@ -100,6 +100,10 @@ pub enum Workload {
     Balance,
     /// What compaction rewrites and leaves in 20 minutes of upserts. Needs --milvus.
     Upserts,
+    /// The pause at the cut of a live move, compared with a fail-over of mixcoord, on Woodpecker. Needs --milvus.
+    Cut,
+    /// The same on Kafka. Needs --milvus.
+    CutKafka,
     /// Pauses after a killed or hung coordinator, query node or streaming node, on Woodpecker. Needs --milvus.
     Pauses,
     /// The same on Kafka. Needs --milvus.
@@ -129,7 +133,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 39] = [
+    pub const ALL: [Workload; 41] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
@@ -157,6 +161,8 @@ impl Workload {
         Workload::Tenants,
         Workload::Balance,
         Workload::Upserts,
+        Workload::Cut,
+        Workload::CutKafka,
         Workload::Pauses,
         Workload::PausesKafka,
         Workload::WalChange,
@@ -202,6 +208,8 @@ impl Workload {
                 | Workload::Tenants
                 | Workload::Balance
                 | Workload::Upserts
+                | Workload::Cut
+                | Workload::CutKafka
                 | Workload::Pauses
                 | Workload::PausesKafka
                 | Workload::WalChange
@@ -250,6 +258,8 @@ impl Workload {
             Workload::Tenants => tenants::TENANTS.run(env, side).await,
             Workload::Balance => tenants::BALANCE.run(env, side).await,
             Workload::Upserts => tenants::UPSERTS.run(env, side).await,
+            Workload::Cut => pauses::cut::run(env, side, Wal::Woodpecker).await,
+            Workload::CutKafka => pauses::cut::run(env, side, Wal::Kafka).await,
             Workload::Pauses => pauses::run(env, side, Wal::Woodpecker).await,
             Workload::PausesKafka => pauses::run(env, side, Wal::Kafka).await,
             Workload::WalChange => wal_change::run(env, side).await,

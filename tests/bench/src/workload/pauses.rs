@@ -1,6 +1,8 @@
 //! Measures the longest pause in inserts and in strongly consistent count queries after a process is killed or hangs.
 //! Each fault is injected into a fresh cluster with a spare process to take over. The failed process stays down.
 
+pub mod cut;
+
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde_json::json;
