@@ -65,6 +65,8 @@ class Ledger:
         errors = [f"{answer.kind}: {answer.error}" for answer in answers if answer.error]
         print(f"{what}: {seconds:.1f} s; {len(errors)} of {len(answers)} calls failed; slowest: {slowest}", flush=True)
         assert may_fail or not errors, errors
+        if errors:
+            print(f"  the last: {errors[-1]}", flush=True)
 
     def wait_for_progress(self) -> None:
         """Waits for two successes of each kind, because the first call may have begun earlier."""

@@ -27,8 +27,8 @@ CLERK = ("clerk", "a password")
 # Nobody writes to this collection, so its segment is loaded during the whole move.
 IDLE = "idle"
 FIRST_ROWS = 500
-# Long enough to kill a process during the cut, and below the 10 s after which Woodpecker's calls of etcd time out.
-LONG_CUT = (*CUTOVER, "--limit", "8s")
+# The longest limit that the manual allows, so that there is time to kill a process during the cut.
+LONG_CUT = (*CUTOVER, "--limit", "6s")
 
 Kill = Callable[[subprocess.Popen[str]], None]
 Victim = Callable[[LiveMoving], AbstractContextManager[Kill]]
