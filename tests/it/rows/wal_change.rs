@@ -19,7 +19,7 @@ const STEPS: [&str; 4] = ["step=Flush", "step=Hold", "step=Close", "step=Switch"
 async fn start(flags: &[&str]) -> (TestEnv, TempDir) {
     let backups = tempfile::tempdir().unwrap();
     let flags = Vec::from_iter(flags.iter().map(|flag| (*flag).to_owned()));
-    let mut env = TestEnv::start_with_flags(settings(backups.path(), 5), 2, None, &flags).await;
+    let mut env = TestEnv::start_with_flags(settings(backups.path(), 5), 8, None, &flags).await;
     env.create_index().await;
     env.insert(0..100, 0).await;
     env.flush().await;
@@ -189,6 +189,12 @@ async fn a_backup_from_before_the_change_replays_both_wals() {
 
     env.restore_backup(&[&backup]).await;
     env.power_all(Power::Running).await;
+    // Until a channel has followed the change, a search may see only the old WAL.
+    eventually("all channels have followed", TIMEOUT * 4, async || {
+        let status = env.ctl("wal status").await;
+        channels(&status).iter().all(|channel| channel["kind"] == "kafka" && channel["stage"].is_null()).then_some(())
+    })
+    .await;
     env.check_rows("restored").await;
     env.write(130).await;
     env.ctl("wal change kafka").await;
