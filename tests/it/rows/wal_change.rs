@@ -189,12 +189,6 @@ async fn a_backup_from_before_the_change_replays_both_wals() {
 
     env.restore_backup(&[&backup]).await;
     env.power_all(Power::Running).await;
-    // Until a channel has followed the change, a search may see only the old WAL.
-    eventually("all channels have followed", TIMEOUT * 4, async || {
-        let status = env.ctl("wal status").await;
-        channels(&status).iter().all(|channel| channel["kind"] == "kafka" && channel["stage"].is_null()).then_some(())
-    })
-    .await;
     env.check_rows("restored").await;
     env.write(130).await;
     env.ctl("wal change kafka").await;

@@ -17,11 +17,11 @@ use roost_machine::kv::{Read, Space};
 use super::broadcast::message::to_pchannel;
 use super::{pchannel, quarantine};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
-use crate::pb::store::{self, PChannelState};
+use crate::pb::store;
 use crate::state::data::segment::{collection_of, precedes};
 use crate::state::keyspace::{DeleteKeys, PutKey};
 use crate::state::undrop::UndropView;
-use crate::state::{Command, View, keyspace, physical_ms};
+use crate::state::{Command, View, keyspace};
 
 /// Why an undrop must wait while [`may_have_unknown`] is true.
 pub const NOT_REPLAYED: &str = "the streaming nodes have not replayed all WALs since the restore; try again later";
@@ -83,14 +83,7 @@ fn scan_prefix(read: &dyn Read, prefix: &str) -> io::Result<Vec<String>> {
 
 /// Whether a WAL may have orphans that are not known yet, because no node has opened it since the restore.
 pub fn may_have_unknown(read: &dyn Read) -> io::Result<bool> {
-    let ended_ts = quarantine::ended_ts(read)?;
-    let ended_ms = physical_ms(ended_ts);
-    // A restore removes each pchannel's node. That holds even if the backup's clock was ahead.
-    let is_unopened = |row: &store::PChannel| {
-        row.has_unreplayed_wal(ended_ts)
-            || (row.state() != PChannelState::Assigned && (row.node.is_none() || row.last_assigned_ms < ended_ms))
-    };
-    Ok(quarantine::duration(read)?.is_some() || (ended_ms > 0 && pchannel::all(read)?.iter().any(is_unopened)))
+    quarantine::awaits_replay(read, &pchannel::all(read)?)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,11 +16,11 @@ use roost_machine::kv::{Read, Txn};
 
 use super::pchannel;
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
-use crate::pb::store::WorkerRole;
+use crate::pb::store::{self, PChannelState, WorkerRole};
 use crate::state::cluster::worker;
 use crate::state::keyspace::DeleteKeys;
 use crate::state::keyspace::woodpecker;
-use crate::state::{CommandContext, Rules, keyspace};
+use crate::state::{CommandContext, Rules, keyspace, physical_ms};
 
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER_PREFIX: &str = woodpecker::DEFAULT_PREFIX;
@@ -92,6 +92,18 @@ pub(crate) fn begin_after_handover(ctx: &mut CommandContext<'_, '_>) -> io::Resu
         }
     }
     Ok(())
+}
+
+/// Whether the quarantine lasts, or one of the channels has a WAL that no node has opened since the restore.
+pub(crate) fn awaits_replay(read: &dyn Read, channels: &[store::PChannel]) -> io::Result<bool> {
+    let ended_ts = ended_ts(read)?;
+    let ended_ms = physical_ms(ended_ts);
+    // A restore removes each pchannel's node. That holds even if the backup's clock was ahead.
+    let is_unopened = |row: &store::PChannel| {
+        row.has_unreplayed_wal(ended_ts)
+            || (row.state() != PChannelState::Assigned && (row.node.is_none() || row.last_assigned_ms < ended_ms))
+    };
+    Ok(duration(read)?.is_some() || (ended_ms > 0 && channels.iter().any(is_unopened)))
 }
 
 /// Returns the put that marks this state as restored, meaning that the WALs may be ahead of it.

@@ -11,7 +11,7 @@ mod traffic;
 
 use std::fs;
 
-use roost_state_machine::pb::etcd::api::LeaseTimeToLiveRequest;
+use roost_state_machine::pb::etcd::api::{LeaseTimeToLiveRequest, RangeRequest};
 use roost_state_machine::pb::etcd::kv::KeyValue;
 use roost_state_machine::pb::streaming::{BroadcastTask, BroadcastTaskState, PChannelMeta, PChannelMetaState};
 use roost_state_machine::state::physical_ms;

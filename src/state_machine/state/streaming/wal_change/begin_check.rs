@@ -49,7 +49,7 @@ impl Apply for BeginWalCheck {
         let running = meta.wal_change.as_mut().filter(|change| change.ended_ms == 0);
         let number = match running {
             Some(change) if change.target == target && !is_dry_run => {
-                change.accepts_loss |= accepts_loss && awaits_replay(ctx.txn)?;
+                change.accepts_loss |= accepts_loss && has_ended_wal(ctx.txn)?;
                 0
             }
             None if is_in_use && !is_dry_run => return Ok(WalCheckBegun { number: 0 }),
@@ -73,7 +73,7 @@ impl fmt::Display for BeginWalCheck {
 }
 
 /// A consent that came earlier would pass into backups, and so to later restores.
-fn awaits_replay(read: &dyn Read) -> io::Result<bool> {
+fn has_ended_wal(read: &dyn Read) -> io::Result<bool> {
     let ended_ts = quarantine::ended_ts(read)?;
     Ok(pchannel::all(read)?.iter().any(|row| row.was_ended_before(ended_ts)))
 }

@@ -11,6 +11,7 @@ use crate::pb::store::{self, WalStage};
 use crate::state::cluster::worker;
 use crate::state::streaming::broadcast::message::to_pchannel;
 use crate::state::streaming::pchannel::{self, RecoveryCheckpoint};
+use crate::state::streaming::quarantine;
 
 /// Returns the value of `mq.type` for a `common.WALName`.
 pub fn kind_name(kind: i32) -> String {
@@ -75,12 +76,13 @@ pub(crate) fn has_left(read: &dyn Read, vchannel: &str, kind: i32) -> io::Result
     Ok(switched.is_some_and(|switched| i32::from(switched) != kind))
 }
 
-/// Whether a delegator may start at this position. It would skip what it has not read of a WAL when that ends.
+/// Whether a delegator may start at this position. It would skip what it has not read of a WAL when that ends. After a
+/// restore, only the replay shows whether the WAL has ended already.
 pub fn may_watch(read: &dyn Read, vchannel: &str, seek: &MsgPosition) -> io::Result<bool> {
     let Some(row) = pchannel::find(read, to_pchannel(vchannel))? else { return Ok(true) };
     let wal = row.wal.unwrap_or_default();
     let is_current = wal.kind == 0 || (seek.wal_name == wal.kind && seek.timestamp >= wal.since_ts);
-    Ok(is_current && !row.is_held())
+    Ok(is_current && !row.is_held() && !quarantine::awaits_replay(read, &[row])?)
 }
 
 impl DescribeWalResponse {

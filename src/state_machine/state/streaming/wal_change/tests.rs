@@ -271,3 +271,19 @@ fn a_replayed_end_of_the_wal_holds_the_channel_for_good() {
     cluster.switch();
     assert_eq!((cluster.recovery(0), cluster.checkpoint().timestamp), ((WoodPecker, 15), 15));
 }
+
+#[test]
+fn no_delegator_starts_before_a_restored_channel_is_opened() {
+    let mut cluster = Cluster::new();
+    let seek = cluster.checkpoint();
+    cluster.world.run(MarkUnavailable { lost: vec![(pchannel_name(0), cluster.row().term)] });
+    assert!(cluster.may_watch(&seek), "without a restore, a delegator may wait for its channel");
+    let ended_ts = (cluster.row().last_assigned_ms + 1) << 18;
+    cluster.world.run(PutKey { request: quarantine::end_marker(ended_ts).encode_to_vec() });
+    assert!(!cluster.may_watch(&seek));
+    let assignment = AssignPChannel { name: pchannel_name(0), term: cluster.row().term, node: cluster.node };
+    cluster.world.run(AssignPChannels { assignments: vec![assignment] });
+    assert!(!cluster.may_watch(&seek), "the node is replaying it");
+    cluster.open();
+    assert!(cluster.may_watch(&seek));
+}

@@ -102,7 +102,7 @@ impl Operator<'_> {
                 let nodes = roostctl.run("node list --role streamingnode").await?;
                 let channels = roostctl.run("channel list").await?;
                 let channel = any_of(&channels["channels"], "name").as_str().unwrap_or_default();
-                format!("channel move {channel} --to {}", any_of(&nodes["nodes"], "id"))
+                format!("channel move {channel} --node {}", any_of(&nodes["nodes"], "id"))
             }
             _ => {
                 let loads = roostctl.run("load list").await?;
