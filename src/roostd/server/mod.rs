@@ -166,11 +166,12 @@ pub async fn run(
         node.components.iter().map(|component| component.serve(call_shutdown.clone())).collect();
 
     let client = services::client(&node, health.clone());
+    let guard = node.etcd.api.as_ref().map(|etcd| etcd.guard().clone());
     // The ingress allows HTTP/1 only for Milvus' REST API and etcd's HTTP endpoints.
-    let json =
-        node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
-    let client =
-        JsonLayer(json).wrap(ingress(ListenerKind::Client).wrap(node.live_move.layer(guard).wrap(client.prepare())));
+    let json = guard.clone().map(|guard| JsonGateway::new(node.ingress.clone(), guard)).transpose()?;
+    // A move cannot begin without the etcd API.
+    let forward = node.live_move.layer(guard.unwrap_or_else(EtcdGuard::open));
+    let client = JsonLayer(json).wrap(ingress(ListenerKind::Client).wrap(forward.wrap(client.prepare())));
     let client = tokio::spawn(listeners.client.serve(client, stopped(&call_shutdown)));
 
     let internal = ingress(ListenerKind::Internal).wrap(services::internal(&node, health).prepare());
