@@ -6,11 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proptest::test_runner::{Config, RngSeed};
 use prost::Message;
-use roost_state_machine::pb::migration::record::Subject;
 use roost_state_machine::state::testing::{World, migration};
 use serde::Deserialize;
 
-use crate::{KvSink, MigrationReport, RecordSink, Result};
+use crate::{KvSink, MigrationReport};
 
 pub(crate) type KeyMap = BTreeMap<Vec<u8>, Vec<u8>>;
 
