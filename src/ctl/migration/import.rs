@@ -30,8 +30,8 @@ const BATCHES_IN_FLIGHT: usize = 4;
 /// Roost stores at most this many characters of the source's description.
 const DESCRIPTION_CHARS_MAX: usize = 200;
 const LISTED_SESSIONS_MAX: usize = 20;
-pub(super) const FENCED: &str = "an earlier import has fenced this metadata, which is outdated if Milvus' processes have run on \
-                      Roost since. Otherwise lift the fence with --abandon";
+pub(super) const FENCED: &str = "an earlier import has fenced this metadata, which is outdated if Milvus' processes \
+                                 have run on Roost since. Otherwise lift the fence with --abandon";
 const UNFENCED: &str = "a file cannot be fenced, and a Milvus that starts on its old etcd would delete newer files: \
                         afterwards run `roostctl import milvus --fence --etcd HOST:PORT`";
 

@@ -1,4 +1,4 @@
-//! `roostctl migrate`: moves a running Milvus onto Roost. The leader does the work, so a command can always be repeated.
+//! `roostctl migrate`: moves a running Milvus onto Roost. The leader does the work, so any command can be repeated.
 
 use std::time::Duration;
 

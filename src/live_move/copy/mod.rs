@@ -1,4 +1,4 @@
-//! The leader's mirror of the old etcd, and the copy of its segments in the tables. A new leader reads everything again.
+//! The leader's mirror of the old etcd, and the copy of its segments in the tables. A new leader reads all again.
 
 mod follower;
 

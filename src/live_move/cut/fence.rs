@@ -65,7 +65,7 @@ fn put(key: Vec<u8>, value: Vec<u8>) -> Op {
     Op::RequestPut(PutRequest { key, value, ..PutRequest::default() })
 }
 
-/// Undoes in the old etcd what a failed cut may have done. It also writes an unfenced counter, in case the fence is late.
+/// Undoes in the old etcd what a failed cut may have done. It also writes the counter, in case the fence is late.
 pub(crate) async fn lift(leader: &Leader, etcd: &OldEtcdClient, root_path: &str) -> Result<(), MoveError> {
     let digest = migration::current(leader.view()?.as_ref())?.digest;
     let ended = live::current(leader.view()?.as_ref())?.coordinator;

@@ -24,7 +24,7 @@ use crate::old_etcd::OldEtcdClient;
 use exit::ExitWatch;
 use fence::Counter;
 
-const LEASES_ASKED_AT_ONCE: usize = 32;
+const CONCURRENT_LEASE_READS: usize = 32;
 /// More could not be copied while calls are held.
 const SEGMENTS_LEFT_MAX: u64 = 20_000;
 const NO_COORDINATOR: &str = "no mixcoord is active: start one, because only its exit proves that none still runs";
@@ -129,8 +129,9 @@ async fn read_leases(
 ) -> Result<Vec<(i64, i64)>, MoveError> {
     ids.extend(etcd.leases().await?);
     ids.retain(|id| !ending.contains(id));
-    let asked = stream::iter(ids).map(|id| async move { etcd.granted_ttl(id).await.map(|ttl_s| Some((id, ttl_s?))) });
-    let leases: Vec<Option<(i64, i64)>> = asked.buffered(LEASES_ASKED_AT_ONCE).try_collect().await?;
+    let requests =
+        stream::iter(ids).map(|id| async move { etcd.granted_ttl(id).await.map(|ttl_s| Some((id, ttl_s?))) });
+    let leases: Vec<Option<(i64, i64)>> = requests.buffered(CONCURRENT_LEASE_READS).try_collect().await?;
     Ok(leases.into_iter().flatten().collect())
 }
 
