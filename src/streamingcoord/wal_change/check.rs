@@ -2,7 +2,7 @@
 //! of a node's settings. So each node opens a *probe*, a channel without shards, in the target: it writes a time tick
 //! there and reads it back, with the addresses, logins and certificates that the real channels will use.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use roost_state_machine::pb::common::WalName;
@@ -14,7 +14,7 @@ use roost_state_machine::pb::streaming::PChannelInfo;
 use roost_state_machine::state::keyspace::{DeleteKeys, KeyspaceError, PutKey};
 use roost_state_machine::state::streaming::pchannel::recovery_key;
 use roost_state_machine::state::streaming::wal_change::{self, AdvanceWalChange, WalChangeStep, kind_name};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::settings::{NodeSettings, find_fault};
 use super::{ChangeContext, Error, messages};
@@ -26,6 +26,8 @@ const PROBE_SUFFIX: &str = "-probe";
 /// A broker may have to create the topic first.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_WINDOW: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl ChangeContext<'_> {
     pub(super) async fn run_check(&self, check: &store::WalCheck) -> Result<(), Error> {
@@ -59,7 +61,7 @@ impl ChangeContext<'_> {
         }
         for (index, (worker, _)) in nodes.into_iter().enumerate() {
             let node = store::StreamingNode { server_id: worker.id, address: worker.address };
-            self.probe(&node, probe, kind, index == 0).await?;
+            self.probe_with_retries(&node, probe, kind, index == 0).await?;
         }
         Ok(())
     }
@@ -74,6 +76,23 @@ impl ChangeContext<'_> {
             timeout(limits::NODE_STATUS_TIMEOUT, QueryNodeClient::new(channel).show_configurations(request)).await;
         let response = response.map_err(|_| silent("no answer in time"))?.map_err(|status| silent(status.message()))?;
         Ok(NodeSettings::new(node, response.into_inner().configuations))
+    }
+
+    /// Kafka refuses the first message of a topic that it is still creating.
+    async fn probe_with_retries(
+        &self,
+        node: &store::StreamingNode,
+        name: &str,
+        kind: WalName,
+        is_first: bool,
+    ) -> Result<(), Error> {
+        let retries_end_at = Instant::now() + RETRY_WINDOW;
+        loop {
+            match self.probe(node, name, kind, is_first).await {
+                Err(Error::Obstacle(_)) if Instant::now() < retries_end_at => sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
     }
 
     /// The first node also tries a large message. Kafka would refuse one for ever, which blocks its channel.
