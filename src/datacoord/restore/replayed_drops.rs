@@ -11,7 +11,10 @@ use roost_cluster::leader::Leader;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::data::{SaveBinlogPathsRequest, SegmentLevel};
 use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::collection::closing;
+use roost_state_machine::state::data::segment::collection_of;
 use roost_state_machine::state::keyspace::KeyspaceError;
+use roost_state_machine::state::streaming::orphan;
 use roost_state_machine::state::streaming::replayed_drop::{self, WalChange};
 
 use crate::DataCoord;
@@ -27,6 +30,13 @@ fn reported_drop(view: &View<'_>, save: Option<&SaveBinlogPathsRequest>) -> io::
     Ok(Some(if partition_id < 0 { WalChange::DropCollection } else { WalChange::DropPartition(partition_id) }))
 }
 
+/// Whether this cluster has dropped the collection too, before the replay. Its own drop may have to wait for a change
+/// of the WAL, which must therefore know that no node flushes the vchannel any more.
+fn is_dropped_twice(view: &View<'_>, vchannel: &str) -> io::Result<bool> {
+    let collection_id = collection_of(vchannel).unwrap_or_default();
+    Ok(closing::is_closing(view.as_ref(), collection_id)? && orphan::may_have_unknown(view.as_ref())?)
+}
+
 impl DataCoord {
     /// Returns true, and records the vchannel as closed, if a node reports a drop made by the old cluster. `save` is
     /// set if the report is about one segment.
@@ -40,12 +50,15 @@ impl DataCoord {
             let view = self.metastore.view(call).await?;
             match reported_drop(&view, save)? {
                 Some(drop) if replayed_drop::is_undone(view.as_ref(), vchannel, drop)? => {
+                    tracing::warn!(vchannel, "the WAL has a drop from after the backup; the collection keeps its rows");
+                    replayed_drop::record_command(view.as_ref(), vchannel, drop)?
+                }
+                Some(drop) if save.is_none() && is_dropped_twice(&view, vchannel)? => {
                     replayed_drop::record_command(view.as_ref(), vchannel, drop)?
                 }
                 _ => return Ok(false),
             }
         };
-        tracing::warn!(vchannel, "the WAL has a drop from after the backup; the collection keeps its rows");
         if let Some(command) = command {
             // The call has no request id, but a repeated put is harmless.
             let leader = Leader::current(self.metastore.proposer())?;

@@ -28,8 +28,10 @@ pub struct Shards {
     by_vchannel: BTreeMap<String, Shard>,
     /// The vchannel in which each collection's segments are created. A second CreateCollection does not change it.
     by_collection: BTreeMap<i64, String>,
-    /// A node never opens a dropped vchannel again.
-    dropped: BTreeSet<String>,
+    /// With the kind of WAL and the time tick of each drop. A node never opens a dropped vchannel again.
+    dropped: BTreeMap<String, (WalName, u64)>,
+    /// The shards whose drop was reported.
+    removed: BTreeMap<String, Shard>,
 }
 
 /// One virtual channel.
@@ -81,7 +83,7 @@ impl Shards {
 
     /// A dropped vchannel stays in [`Shards::iter`] until its drop is reported.
     pub fn is_dropped(&self, vchannel: &str) -> bool {
-        self.dropped.contains(vchannel)
+        self.dropped.contains_key(vchannel)
     }
 
     pub fn get(&self, vchannel: &str) -> Option<&Shard> {
@@ -109,7 +111,15 @@ impl Shards {
     }
 
     pub fn remove(&mut self, vchannel: &str) {
-        self.by_vchannel.remove(vchannel);
+        self.removed.extend(self.by_vchannel.remove_entry(vchannel));
+    }
+
+    /// After a restore to `time_tick`, a node has the shards again whose later drop is not in this kind of WAL.
+    pub fn rewind(&mut self, kind: WalName, time_tick: u64) {
+        let is_ahead = |vchannel: &String, _: &mut Shard| {
+            self.dropped.get(vchannel).is_some_and(|(dropped_in, at)| *dropped_in != kind && *at > time_tick)
+        };
+        self.by_vchannel.extend(self.removed.extract_if(.., is_ahead));
     }
 
     /// Returns the vchannel whose segments receive the writes sent to `vchannel`.
@@ -126,9 +136,9 @@ impl Shards {
                 let header: DropCollectionMessageHeader = message::header(properties);
                 // A node tracks collections by id, so a late drop also stops the writes to a newer vchannel.
                 self.by_collection.remove(&header.collection_id);
-                self.dropped.insert(vchannel.to_owned());
+                self.dropped.entry(vchannel.to_owned()).or_insert((record.kind, record.time_tick));
             }
-            MessageType::CreateCollection if !self.dropped.contains(vchannel) => {
+            MessageType::CreateCollection if !self.dropped.contains_key(vchannel) => {
                 let Ok(body) = CreateCollectionRequest::decode(record.message.payload.as_slice()) else { return };
                 let shard = Shard {
                     collection_id: body.collection_id,
@@ -219,7 +229,7 @@ impl Wal {
         let Some(kind) = kind else { return Ok((self.append(owner.term, owner.server_id, message)?, Vec::new())) };
         let vchannel = message::vchannel(&message.properties).unwrap_or(self.name()).to_owned();
         let mut shards = self.shards();
-        if shards.dropped.contains(&vchannel) && needs_collection(kind, &message) {
+        if shards.dropped.contains_key(&vchannel) && needs_collection(kind, &message) {
             return Err(WalError::new(
                 StreamingCode::Unrecoverable,
                 format!("the collection of {vchannel} is dropped"),

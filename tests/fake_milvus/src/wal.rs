@@ -226,6 +226,9 @@ impl Wal {
     pub fn select_kind(&self, kind: WalName, term: i64, time_tick: u64) {
         let mut shards = self.shards();
         let mut state = self.state.lock();
+        if state.epochs.back().is_some_and(|last| term - last.term > RESTORE_TERM_GAP) {
+            shards.rewind(kind, time_tick);
+        }
         if state.kind == kind || state.epochs.back().is_some_and(|last| last.term > term) {
             return;
         }

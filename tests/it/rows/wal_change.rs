@@ -197,6 +197,23 @@ async fn a_backup_from_before_the_change_replays_both_wals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_collection_that_both_clusters_have_dropped_does_not_block_the_replay() {
+    let (mut env, _backups) = start(&["--wals=woodpecker,kafka"]).await;
+    let backup = env.ctl("backup now").await["name"].as_str().unwrap().to_owned();
+    env.client().remove(NAME).await.unwrap();
+    env.ctl("wal change kafka").await;
+
+    env.restore_backup(&[&backup]).await;
+    env.client().remove(NAME).await.unwrap();
+    env.power_all(Power::Running).await;
+    eventually("all channels have followed", TIMEOUT * 2, async || {
+        let status = env.ctl("wal status").await;
+        channels(&status).iter().all(|channel| channel["kind"] == "kafka" && channel["stage"].is_null()).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_cannot_find_woodpeckers_writes_waits_for_consent() {
     let (mut env, _backups) = start(&["--wals=woodpecker,pulsar", "--unfenced"]).await;
     let backup = env.ctl("backup now").await["name"].as_str().unwrap().to_owned();
